@@ -94,8 +94,8 @@ pub(super) fn schema_notes(
     for statement in statements {
         let own = CreateIndex::parse(statement.sql.trim_start_matches("-- "));
         let is_printed = |one: &&Pending| match &own {
-            Some(index) => one.index.name.eq_ignore_ascii_case(&index.name),
-            None => one.index.table.eq_ignore_ascii_case(&statement.table),
+            Some(index) => one.index.name == index.name,
+            None => one.index.table == statement.table,
         };
         let steps = pending.iter().filter(is_printed).map(|one| describe(one, context));
         let mut steps: Vec<_> =

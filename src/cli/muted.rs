@@ -48,16 +48,16 @@ fn list_schema_changes(file: &Migration) -> impl Iterator<Item = &Ddl> {
 /// Warns if the output of `schema` would ship a column that this node has not muted.
 pub(super) fn warn_of_unmuted(context: &Context, file: &Migration) -> Result<(), DbError> {
     let derived = file.changes.iter().filter_map(|change| match change {
-        Change::Column(it) => Some((&it.table, &it.column)),
+        Change::Column(it) => Some((it.table.as_str(), it.column.as_str())),
         _ => None,
     });
     let added = list_schema_changes(file).filter_map(|ddl| match ddl {
-        Ddl::AddColumn { table, column, .. } => Some((table, column)),
+        Ddl::AddColumn { table, column, .. } => Some((table.as_str(), column.as_str())),
         _ => None,
     });
     let conn = reader(&context.db)?;
     for (table, column) in derived.chain(added) {
-        let name = ColumnName { table: table.clone(), column: column.clone() };
+        let name = ColumnName { table: table.to_owned(), column: column.to_owned() };
         if is_agents_table(&conn, table)?
             && !name.exists(&conn)?
             && !list_muted(&conn)?.iter().any(|(_, muted)| muted.is(table, column))

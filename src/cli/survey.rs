@@ -305,7 +305,7 @@ fn created(file: &Migration, tables: &mut HashSet<String>) -> Option<String> {
             _ => None,
         };
         if let Some(name) = name.filter(|name| tables.contains(&name.to_ascii_lowercase())) {
-            return Some(name);
+            return Some(name.into());
         }
         let needs_none = tokens.skip(0, "drop table if exists") > 0;
         for at in tokens.all().skip(1).filter(|_| !needs_none) {

@@ -28,6 +28,7 @@ use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
 use crate::text::index::CreateIndex;
+use crate::text::name::SqlName;
 use crate::warning::{Concern, RunWarning};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
@@ -246,10 +247,10 @@ pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<RunWarning>
 fn author(steps: &[Step], definition: &Definition) -> usize {
     let defines = |step: &Step| {
         let name = match step.ddl() {
-            Some(Ddl::Create { name, .. } | Ddl::RenameTable { to: name, .. }) => Some(&**name),
+            Some(Ddl::Create { name, .. } | Ddl::RenameTable { to: name, .. }) => Some(name),
             other => other.and_then(Ddl::changed_table),
         };
-        name.is_some_and(|name| name.eq_ignore_ascii_case(&definition.name))
+        name.is_some_and(|name| name == definition.name)
     };
     steps.iter().rposition(defines).unwrap_or_default()
 }
@@ -257,8 +258,8 @@ fn author(steps: &[Step], definition: &Definition) -> usize {
 /// The tables whose index entries `step` writes, by the names that they have then.
 fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
     let built = |index: &Definition| Written {
-        table: index.table.clone(),
-        index: Some(index.name.clone()),
+        table: index.table.clone().into(),
+        index: Some(index.name.clone().into()),
         ..Written::default()
     };
     let indexes = schema.iter().filter(|one| one.kind == "index");
@@ -284,7 +285,7 @@ fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
             let all = step.effects().into_iter();
             let all = all.flat_map(|effects| effects.triggers.values().chain([&effects.direct]));
             let written = |(table, rows): (&String, &TableWrites)| Written {
-                table: table.clone(),
+                table: table.clone().into(),
                 rows: rows.clone(),
                 index: None,
             };
@@ -296,7 +297,7 @@ fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
 /// Copying a table writes all of its indexes.
 fn copy_of(table: &str) -> Written {
     let rows = TableWrites { inserts: true, ..TableWrites::default() };
-    Written { table: table.to_owned(), rows, index: None }
+    Written { table: table.into(), rows, index: None }
 }
 
 /// Refuses to copy a table whose rows need a function or a collation that `scratch` lacks.
@@ -320,17 +321,17 @@ fn uncopyable(scratch: &Connection, table: &str) -> Result<Option<Refusal>, DbEr
 /// `written` with the names that hold after `ddl`.
 fn renamed(mut written: Written, ddl: &Ddl) -> Written {
     // An index was looked up in the final schema.
-    let is_about =
-        |table: &str| written.index.is_none() && written.table.eq_ignore_ascii_case(table);
+    let is_about = |table: &str| written.index.is_none() && written.table == table;
     match ddl {
         Ddl::RenameTable { from, to } if is_about(from) => written.table.clone_from(to),
         Ddl::RenameColumn { table, from, to }
-            if is_about(table)
-                && written.rows.updates.iter().any(|column| column.eq_ignore_ascii_case(from)) =>
+            if is_about(table) && written.rows.updates.iter().any(|column| column == from) =>
         {
-            written.rows.updates.insert(to.clone());
+            written.rows.updates.insert(to.to_string());
         }
-        Ddl::Drop { kind, name } if kind == "table" && is_about(name) => written.table.clear(),
+        Ddl::Drop { kind, name } if kind == "table" && is_about(name) => {
+            written.table = SqlName::default()
+        }
         _ => {}
     }
     written

@@ -61,6 +61,7 @@ use crate::runner::log::orphans;
 use crate::runner::replicated::Surveys;
 use crate::statement::history;
 use crate::statement::ledger::{Ledger, Records};
+use crate::text::name::SqlName;
 use crate::warning::{self, RunWarning};
 
 /// How long a worker waits for the application's transaction. The usual way waits longer, but its wait can be
@@ -429,7 +430,7 @@ fn is_new(conn: &Connection, (migration, options): &File<'_>) -> Result<bool> {
 /// Whether judging the file includes looking for what a rebuild loses. The files of a folder skip that for empty
 /// tables: a new database has nothing to lose, and its history may rebuild hundreds of tables.
 fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions) -> bool {
-    let has_rows = |table: &String| {
+    let has_rows = |table: &SqlName| {
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
         conn.has("look for a row", &sql, []).unwrap_or(false)
     };

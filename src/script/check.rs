@@ -331,7 +331,7 @@ pub(super) fn check_statements(
         let is_untouched = |table: &str| !steps[..at].iter().any(|earlier| earlier.changes(table));
         // If the file renames a child table, that table is only checked when the drop runs, because scripts expect exit
         // code 6 in that case.
-        let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child == table);
+        let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child.as_str() == table);
         let refusal = check_dangling(conn, step, |table| is_untouched(table) && keeps_name(table))?;
         let refusal = refusal.or_else(|| check_is_other(conn, &step.statement));
         let not_in_place = step.not_in_place.clone().filter(|_| options.sql.in_place);

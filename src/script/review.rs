@@ -25,6 +25,7 @@ use crate::job::report::planned::Warning;
 use crate::locked::afterwards::{blocking_name, vacuum_alternative};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Upkeep};
+use crate::text::name::SqlName;
 use crate::warning::Concern;
 
 /// The warnings of [`review`] that `run` gives too: the result lacks rows, or what protects them.
@@ -32,7 +33,7 @@ pub(super) const LOSSES: [Concern; 4] =
     [Concern::LostChildren, Concern::LostForeignKey, Concern::LostIndex, Concern::LostTrigger];
 
 /// The tables that the statements of `migration` drop or rename. Without one, it has no [`losses`].
-pub(super) fn replaced_tables(migration: &Migration) -> impl Iterator<Item = &String> {
+pub(super) fn replaced_tables(migration: &Migration) -> impl Iterator<Item = &SqlName> {
     statements(migration).iter().filter_map(|statement| match &statement.action {
         Action::Schema(Ddl::Drop { kind, name }) if kind == "table" => Some(name),
         Action::Schema(Ddl::RenameTable { from, .. }) => Some(from),
@@ -73,8 +74,7 @@ pub(super) fn review(
     }
     enforce_foreign_keys(schema, false)?;
     let compiled = removal.map(|_| dependents(schema)).transpose()?.unwrap_or_default();
-    let existed =
-        |table: &str| before.iter().any(|(shape, _)| shape.name.eq_ignore_ascii_case(table));
+    let existed = |table: &str| before.iter().any(|(shape, _)| shape.name == table);
     let began = Instant::now();
     let mut versions = Vec::new();
     let mut found = replay(schema, steps, &existed, &mut versions)?;
@@ -202,7 +202,7 @@ fn blocks_writers(step: &Step) -> Option<Finding<'_>> {
 
 /// The tables that still refer to the one that `step` drops, except the `followers` of its rename, which have a warning.
 fn dangling<'s>(step: &'s Step, followers: &[(String, String)]) -> Vec<Finding<'s>> {
-    let dropped = step.dropped_table().unwrap_or_default();
+    let dropped = step.dropped_table().map_or("", SqlName::as_str);
     let table = ident(dropped);
     let finding = |child: &str| {
         let message = format!(

@@ -308,7 +308,7 @@ impl Pending<'_> {
         }
         let replaced = survey.replaced_tables();
         for (at, step) in self.steps.iter().enumerate() {
-            let is_copied = |table: &&String| {
+            let is_copied = |table: &&str| {
                 survey.computes(at) || replaced.iter().any(|name| name.eq_ignore_ascii_case(table))
             };
             if let Some(table) =

@@ -185,7 +185,7 @@ impl Notes {
             self.trigger((table, "look_delete", false), "DELETE", "", &note("OLD")),
         ];
         let columns = columns.iter().filter_map(|name| table.column(name));
-        let columns: Vec<_> = columns.map(|column| column.name.clone()).collect();
+        let columns: Vec<_> = columns.map(|column| column.name.to_string()).collect();
         if !columns.is_empty() {
             let event = table.update_of(&columns);
             let suffix =
@@ -223,12 +223,12 @@ impl Notes {
                 [entry(&new_key, cell), self.add_named(Fact::Shared.as_str(), &is_other)]
             };
             let suffix = format!("log_{}", db::hex(column.as_bytes()));
-            let event = table.update_of(std::slice::from_ref(column));
+            let event = table.update_of(&[column.to_string()]);
             triggers.push(self.trigger((table, &suffix, true), &event, &differs(column), &body));
         }
 
-        let rowid = (table.key_kind == KeyKind::Rowid).then(|| &table.scan.terms[0].sql);
-        let cells = table.stored_columns().map(|column| &column.name).chain(rowid);
+        let rowid = (table.key_kind == KeyKind::Rowid).then(|| table.scan.terms[0].sql.as_str());
+        let cells = table.stored_columns().map(|column| column.name.as_str()).chain(rowid);
         let cells = cells.map(|one| format!("'delete', {}, OLD.{}, NULL", text(one), ident(one)));
         let deleted =
             cells.map(|cell| entry(&old_key, cell)).chain([shared.clone()]).collect::<Vec<_>>();

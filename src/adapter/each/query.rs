@@ -24,9 +24,8 @@ pub(super) fn obstacle(conn: &Connection, request: &Each) -> Result<Option<Cause
     if sql.is_malformed() {
         return Ok(Some(Remedy::EachFilter.because("dotfill cannot read the query of `each`")));
     }
-    let is_direct = |select: &Select| {
-        select.sources.first().is_some_and(|first| first.name.eq_ignore_ascii_case(&request.table))
-    };
+    let is_direct =
+        |select: &Select| select.sources.first().is_some_and(|first| first.name == request.table);
     let Some(select) = Select::parse_first(&sql).filter(is_direct) else {
         let why = "the query of `each` does not select from its table directly";
         return Ok(Some(Remedy::EachFilter.because(why)));
@@ -82,7 +81,7 @@ impl Query<'_> {
     fn summarises_table(&self, at: usize) -> bool {
         let (tokens, inside) = (&self.tokens, self.tokens.inside(at));
         tokens.is_subquery(at)
-            && inside.clone().any(|at| tokens.name(at).eq_ignore_ascii_case(&self.table.name))
+            && inside.clone().any(|at| tokens.name(at) == self.table.name)
             && (tokens.find(inside.clone(), "limit").is_some() || self.aggregates(inside.clone()))
             && self.conn.prepare(tokens.text(inside)).is_ok()
     }
@@ -104,8 +103,9 @@ impl Query<'_> {
     fn names(&self, term: &str, column: &str) -> bool {
         if let Ok(number) = term.parse::<usize>() {
             let Some([before @ .., meant]) = self.outputs.get(..number) else { return false };
-            let is_first =
-                |star: ColumnName| star.fits(self.alias) && self.table.columns[0].name == column;
+            let is_first = |star: ColumnName| {
+                star.fits(self.alias) && self.table.columns[0].name.as_str() == column
+            };
             return before.iter().all(|one| one.star().is_none())
                 && (meant.star().is_some_and(is_first)
                     || self.is_column(&meant.expression, column));

@@ -221,7 +221,7 @@ impl Undo {
         table: &Table,
         is_row: &str,
     ) -> Result<bool, DbError> {
-        for key in self.keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&table.name)) {
+        for key in self.keys.iter().filter(|key| key.parent == table.name) {
             let (parent, child) = (table.sql(), ident(&key.child));
             let refers = key.refers("_dotfill_child", &parent);
             let sql = format!(

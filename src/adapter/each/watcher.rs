@@ -40,7 +40,7 @@ impl Watcher {
         let notes = &cursor.notes;
         let stored = Objects::triggers(conn).prefixed(&notes.trigger_prefix()).all()?;
         let creation =
-            |one: &db::schema::Object| (one.name.clone(), unless_exists(one.definition()));
+            |one: &db::schema::Object| (one.name.to_string(), unless_exists(one.definition()));
         let mut watcher = Self {
             live: tables & &Tables::from_iter(Objects::tables(conn).stored().lowercase_names()?),
             is_logged: conn.has(
@@ -172,7 +172,7 @@ impl Watcher {
             self.due.extend(is_fired.then(|| notes.add(Fact::Fires)));
             let table = Table::read_to_index(conn, name)?;
             if table.name == cursor.table.name {
-                let is_key = |name: &str| table.key.iter().any(|key| key.name == name);
+                let is_key = |name: &str| table.key.iter().any(|key| key.name.as_str() == name);
                 let cells = writes.updates.iter().filter(|name| table.column(name).is_some());
                 self.written.extend(cells.filter(|name| !is_key(name)).cloned());
                 is_shared |= writes.inserts || writes.deletes;
@@ -247,7 +247,7 @@ fn uses_other_rows(conn: &Connection, table: &Table, sql: &ParsedSql, is_own_que
         let start = (at + 1..tokens.all().end).find(|at| !tokens.is(*at, "("));
         let name = start.map_or_default(|start| tokens.qualified_name(start).0);
         let views = || Objects::of(conn).kinds(&["view"]).named(&name);
-        name.eq_ignore_ascii_case(&table.name) || views().exists().unwrap_or(true)
+        name == table.name || views().exists().unwrap_or(true)
     };
     let clauses = tokens.all().skip_while(|at| !tokens.is(*at, "from"));
     let sources = clauses.filter(|at| tokens.is_any(*at, "from join ,")).filter(is_source).count();
@@ -257,9 +257,7 @@ fn uses_other_rows(conn: &Connection, table: &Table, sql: &ParsedSql, is_own_que
 
     let clauses = sql.clauses();
     match &clauses.body {
-        Body::Update { filter, .. } | Body::Delete(filter)
-            if clauses.table.eq_ignore_ascii_case(&table.name) =>
-        {
+        Body::Update { filter, .. } | Body::Delete(filter) if clauses.table == table.name => {
             let condition = ParsedSql::new(filter.condition.as_deref().unwrap_or_default());
             let is_by_key = table.key.iter().all(|key| condition.mentions(&[&key.name]))
                 && !condition.has_any("or < > <= >= <> != between like not");

@@ -19,6 +19,7 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Attachment, Statement, Upkeep};
+use crate::text::name::SqlName;
 
 /// The most databases that `SQLite` attaches to one connection.
 const ATTACHED_MAX: usize = 10;
@@ -115,13 +116,13 @@ impl Attached {
             Action::Afterwards(Upkeep::CheckForeignKeys | Upkeep::CheckIntegrity) => {
                 (tokens.name(3), true)
             }
-            _ => (String::new(), false),
+            _ => (SqlName::default(), false),
         };
         let has_object =
             |schema: &str| Objects::in_database(scratch, schema).named(&object).exists();
         let is_own = tokens.is(2, ".") || has_object("main")? || has_object("temp")?;
         for (schema, _) in &self.0 {
-            if tokens.name(1).eq_ignore_ascii_case(schema) || !is_own && has_object(schema)? {
+            if tokens.name(1) == schema || !is_own && has_object(schema)? {
                 let unchecked = format!(
                     "this check runs after the file, when database {} is no longer attached; run it with sqlite3 instead",
                     ident(schema)

@@ -3,9 +3,10 @@
 use crate::db::quote::ident;
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::{Body, Clauses};
+use crate::text::name::SqlName;
 
 pub struct Creation {
-    pub(crate) table: String,
+    pub(crate) table: SqlName,
     /// Creates the table without rows.
     pub create: String,
     /// Inserts its rows.
@@ -23,7 +24,7 @@ impl Creation {
         };
         let name = tokens.skip(2, "if not exists");
         let is_temporary = tokens.is_any(1, "temp temporary")
-            || tokens.is(name + 1, ".") && tokens.name(name).eq_ignore_ascii_case("temp");
+            || tokens.is(name + 1, ".") && tokens.name(name) == "temp";
         let schema = if is_temporary { "temp" } else { "main" };
         Some(Self {
             table: table.clone(),

@@ -28,12 +28,13 @@ use crate::db::foreign_keys::{self, ForeignKey};
 use crate::db::full_text::{self, Content};
 use crate::migration::script::{Action, ParsedSql};
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 
 /// What keeps a statement from being known to be safe in batches.
 #[derive(Clone, Debug)]
 pub enum Doubt {
     /// It fills this table, which the application expects to be complete at each of its writes.
-    Refills(String),
+    Refills(SqlName),
     /// It writes references, and also keys that they may refer to. A parent may follow its child.
     AddsParents(ForeignKey),
     /// It removes keys, and may also remove the references to them, or write those keys again.
@@ -64,7 +65,7 @@ impl Doubts {
         if let Some(batched) = step.batched() {
             for (table, _) in batched.writes().filter(|(_, writes)| writes.inserts) {
                 if self.is_refill(scratch, batched, table)? {
-                    doubts.push(Doubt::Refills(table.clone()));
+                    doubts.push(Doubt::Refills(table.as_str().into()));
                 }
             }
             if step.statement.foreign_keys {
@@ -89,7 +90,7 @@ impl Doubts {
         table: &str,
     ) -> Result<bool, DbError> {
         let removal = self.removals.get(&table.to_ascii_lowercase()).copied();
-        let is_target = batched.clauses.table.eq_ignore_ascii_case(table);
+        let is_target = batched.clauses.table == table;
         let content = full_text::content(scratch, table)?;
         // The application's triggers keep the table in step with another one.
         let is_maintained = |by: &dyn Fn(&Trigger) -> bool| {
@@ -108,8 +109,7 @@ impl Doubts {
             (None, Some(_)) => {
                 let sources = batched.reads();
                 is_maintained(&|trigger| {
-                    !trigger.table.eq_ignore_ascii_case(table)
-                        && sources.keys().any(|source| source.eq_ignore_ascii_case(&trigger.table))
+                    trigger.table != table && sources.keys().any(|source| source == trigger.table)
                 })
             }
             (Some(Content::Stored) | None, None) => Ok(false),
@@ -148,7 +148,7 @@ fn about_key(
     let side = |table: &str, columns: &[&str]| {
         let mut side = Side::written_directly(batched, table, columns);
         for trigger in triggers.iter().filter(|trigger| !follows_own_row(trigger, &key)) {
-            let all = batched.effects.triggers.get(&trigger.name).into_iter().flatten();
+            let all = batched.effects.triggers.get(trigger.name.as_str()).into_iter().flatten();
             for (_, writes) in all.filter(|(name, _)| name.eq_ignore_ascii_case(table)) {
                 side.add(writes, columns);
             }
@@ -189,7 +189,7 @@ impl Side {
                 side.add(writes, columns);
             }
         }
-        let is_target = batched.clauses.table.eq_ignore_ascii_case(table);
+        let is_target = batched.clauses.table == table;
         side.adds = is_target
             && batched.verb != Verb::Delete
             && (side.updates || includes_any(batched.written_columns().iter(), columns));
@@ -215,8 +215,8 @@ pub(crate) fn includes_any<'w>(
 /// Whether `trigger` is on one of the two tables of `key`, and names its row's side of that key, as
 /// one does that deletes the children of a parent. Its writes share the batch of that row.
 fn follows_own_row(trigger: &Trigger, key: &ForeignKey) -> bool {
-    let is_on_parent = trigger.table.eq_ignore_ascii_case(&key.parent);
-    if is_on_parent == trigger.table.eq_ignore_ascii_case(&key.child) {
+    let is_on_parent = trigger.table == key.parent;
+    if is_on_parent == (trigger.table == key.child) {
         return false;
     }
     let sql = ParsedSql::new(&trigger.sql);
@@ -226,7 +226,7 @@ fn follows_own_row(trigger: &Trigger, key: &ForeignKey) -> bool {
         tokens.all().any(|at| {
             ["old", "new"].contains(&tokens.name(at).to_ascii_lowercase().as_str())
                 && tokens.is(at + 1, ".")
-                && tokens.name(at + 2).eq_ignore_ascii_case(column)
+                && tokens.name(at + 2) == column
         })
     })
 }

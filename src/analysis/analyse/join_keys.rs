@@ -29,6 +29,6 @@ pub(super) fn find(batched: &Batched, table: &Table, scratch: &mut Connection) -
             let own = Vec::from_iter(read.remove(TWIN).unwrap_or_default());
             table.with_bases(&own).into_iter().collect()
         }
-        _ => batched.other_reads.get(&table.name).cloned().unwrap_or_default(),
+        _ => batched.other_reads.get(table.name.as_str()).cloned().unwrap_or_default(),
     }
 }

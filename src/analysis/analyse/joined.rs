@@ -70,9 +70,7 @@ impl Joined {
                 continue;
             };
             let is_compared = |column: &String| {
-                listed.clone().is_none_or(|mut all| {
-                    all.any(|at| tokens.name(at).eq_ignore_ascii_case(column))
-                })
+                listed.clone().is_none_or(|mut all| all.any(|at| tokens.name(at) == column))
             };
             let first = start_of_from(&tokens, at);
             for at in (first + 1..end).filter(|at| tokens.is_any(at - 1, "from join , ( .")) {
@@ -81,7 +79,7 @@ impl Joined {
                 let columns =
                     scratch.all(WHAT, sql, [&table], |row| row.get(0)).unwrap_or_default();
                 self.reads.extend(
-                    columns.into_iter().filter(is_compared).map(|one| (table.clone(), one)),
+                    columns.into_iter().filter(is_compared).map(|one| (table.to_string(), one)),
                 );
             }
         }

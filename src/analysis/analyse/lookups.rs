@@ -17,6 +17,7 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::thresholds::thresholds;
 use crate::migration::script::ParsedSql;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "index the table of a subquery";
 
@@ -218,7 +219,7 @@ fn candidates(
     let is_literal = |at: usize| tokens.is_literal(at) || tokens.is_any(at, "null not true false");
     let signs =
         tokens.all().skip(1).filter(|at| tokens.is_any(*at, "= == is") && !is_literal(at + 1));
-    let names: Vec<String> =
+    let names: Vec<SqlName> =
         signs.flat_map(|at| [tokens.name(at - 1), tokens.qualified_name(at + 1).0]).collect();
     let mut all = Vec::new();
     for &(database, root) in compiled.read_trees.iter().collect::<BTreeSet<_>>() {
@@ -232,7 +233,7 @@ fn candidates(
             conn.all(WHAT, &columns, (root, schema), |row| row.try_into())?;
         for (table, column) in columns {
             let is_large = format!("SELECT 1 FROM {schema}.{} LIMIT 1 OFFSET ?1", ident(&table));
-            if names.iter().any(|name| name.eq_ignore_ascii_case(&column))
+            if names.iter().any(|name| name == column)
                 && conn.has(WHAT, &is_large, [thresholds().shared_rows])?
             {
                 all.push(Candidate { database, table, column });

@@ -238,7 +238,7 @@ impl Batched {
             return self.query.sets.clone();
         };
         if columns.is_empty() {
-            return table.stored_columns().map(|column| column.name.clone()).collect();
+            return table.stored_columns().map(|column| column.name.to_string()).collect();
         }
         listed_columns(columns).iter().map(|name| declared(table, name)).collect()
     }
@@ -252,17 +252,19 @@ impl Batched {
     pub fn reads(&self) -> Reads {
         let mut reads = self.other_reads.clone();
         if let Some(driver) = self.driver() {
-            reads.entry(driver.name.clone()).or_default().extend(self.own_reads.iter().cloned());
+            reads
+                .entry(driver.name.to_string())
+                .or_default()
+                .extend(self.own_reads.iter().cloned());
         }
         reads
     }
 
     fn find_sources(&self, scratch: &Connection) -> Vec<String> {
         if let Some(driver) = self.driver() {
-            return vec![driver.name.clone()];
+            return vec![driver.name.to_string()];
         }
-        let others =
-            self.other_reads.keys().filter(|name| !name.eq_ignore_ascii_case(&self.clauses.table));
+        let others = self.other_reads.keys().filter(|name| *name != self.clauses.table);
         others.filter(|name| Table::read_to_index(scratch, name).is_ok()).cloned().collect()
     }
 
@@ -284,7 +286,7 @@ impl Batched {
                     .into_iter()
                     .collect()
             }
-            Some(Err(_)) => self.other_reads.get(&table.name).cloned().unwrap_or_default(),
+            Some(Err(_)) => self.other_reads.get(table.name.as_str()).cloned().unwrap_or_default(),
             None => BTreeSet::new(),
         };
         match over_twin {
@@ -294,7 +296,10 @@ impl Batched {
                 self.other_reads = reads;
             }
             // A column is named with its schema: any read may be one of another row.
-            _ => self.own_reads = self.other_reads.get(&table.name).cloned().unwrap_or_default(),
+            _ => {
+                self.own_reads =
+                    self.other_reads.get(table.name.as_str()).cloned().unwrap_or_default()
+            }
         }
         checked
     }
@@ -322,8 +327,7 @@ impl Batched {
 
     /// A table in which its writes can change what is `read`.
     pub fn reached<'r>(&self, read: &'r Reads) -> Option<&'r String> {
-        let replaces =
-            |table: &str| self.may_replace() && self.clauses.table.eq_ignore_ascii_case(table);
+        let replaces = |table: &str| self.may_replace() && self.clauses.table == table;
         let is_reached = |(name, columns): &(&String, &BTreeSet<String>)| {
             replaces(name)
                 || self.writes().any(|(table, writes)| table == *name && reaches(writes, columns))
@@ -345,7 +349,7 @@ impl Batched {
         };
         match table.key_kind {
             KeyKind::Rowid => self.query.sets.contains(&declared(table, "")),
-            _ => table.key.iter().any(|key| self.query.sets.contains(&key.name)),
+            _ => table.key.iter().any(|key| self.query.sets.iter().any(|name| name == key.name)),
         }
     }
 
@@ -373,12 +377,11 @@ impl Batched {
             .filter(|key| key.on_update == crate::db::foreign_keys::Action::Cascade)
         {
             let is_own = |column: &String| {
-                key.child.eq_ignore_ascii_case(&self.clauses.table)
-                    && self.query.sets.contains(column)
+                key.child == self.clauses.table && self.query.sets.contains(column)
             };
-            if let Some(child) = writes.get_mut(&key.child) {
+            if let Some(child) = writes.get_mut(key.child.as_str()) {
                 child.updates.retain(|column| {
-                    is_own(column) || key.columns.iter().all(|(name, _)| name != column)
+                    is_own(column) || key.columns.iter().all(|(name, _)| name.as_str() != column)
                 });
             }
         }
@@ -408,11 +411,11 @@ impl Batched {
             ));
         }
         let by_triggers =
-            self.effects.triggers.values().filter_map(|writes| writes.get(&driver.name));
+            self.effects.triggers.values().filter_map(|writes| writes.get(driver.name.as_str()));
         let direct = self
             .effects
             .direct
-            .get(&driver.name)
+            .get(driver.name.as_str())
             .filter(|_| self.verb != Verb::Update || self.has_actions());
         // A row that is gone when its turn comes is not written, so deletions alone change nothing.
         let changes_rows = |writes: &TableWrites| {
@@ -424,7 +427,7 @@ impl Batched {
         if self.reached(&self.other_reads).is_some()
             || self.moves_rows()
             || by_triggers.chain(direct).any(changes_rows)
-            || virtual_reads.any(|name| name.eq_ignore_ascii_case(&self.clauses.table))
+            || virtual_reads.any(|name| name == self.clauses.table)
         {
             return Ok(Some("its writes change what it reads"));
         }

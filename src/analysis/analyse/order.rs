@@ -108,7 +108,7 @@ pub fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
         return false;
     }
     let names: Vec<String> = if columns.is_empty() {
-        target.stored_columns().map(|column| column.name.clone()).collect()
+        target.stored_columns().map(|column| column.name.to_string()).collect()
     } else {
         listed_columns(columns).iter().map(|name| declared(target, name)).collect()
     };
@@ -135,16 +135,23 @@ fn written_in_other_rows(
     table: &Table,
     conn: &Connection,
 ) -> Result<Vec<(String, String)>, DbError> {
-    let direct =
-        batched.effects.direct.get(&table.name).into_iter().flat_map(|writes| &writes.updates);
+    let direct = batched
+        .effects
+        .direct
+        .get(table.name.as_str())
+        .into_iter()
+        .flat_map(|writes| &writes.updates);
     let cascaded = direct.filter(|column| !batched.query.sets.contains(column));
     let mut written: Vec<_> =
         cascaded.map(|column| (column.clone(), "a foreign key".to_owned())).collect();
     let (mut by_triggers, mut reaches_other_rows) = (Vec::new(), !written.is_empty());
     let keys = unique_keys(conn, table)?;
     for trigger in application_triggers(conn)? {
-        let writes =
-            batched.effects.triggers.get(&trigger.name).and_then(|all| all.get(&table.name));
+        let writes = batched
+            .effects
+            .triggers
+            .get(trigger.name.as_str())
+            .and_then(|all| all.get(table.name.as_str()));
         let Some(writes) = writes.filter(|writes| !writes.updates.is_empty()) else { continue };
         // A trigger that keeps to its row may be fired for another row by one that does not.
         reaches_other_rows |= writes.inserts || !keeps_to_its_row(&trigger, table, &keys);
@@ -152,7 +159,7 @@ fn written_in_other_rows(
         by_triggers.extend(writes.updates.iter().map(|column| (column.clone(), cause.clone())));
     }
     written.extend(by_triggers.into_iter().filter(|_| reaches_other_rows));
-    written.retain(|(column, _)| table.key.iter().all(|key| key.name != *column));
+    written.retain(|(column, _)| table.key.iter().all(|key| key.name.as_str() != *column));
     Ok(written)
 }
 
@@ -163,7 +170,7 @@ fn keeps_to_its_row(trigger: &Trigger, table: &Table, keys: &[Vec<String>]) -> b
         let same = columns_of_own_row(filter.condition.as_deref().unwrap_or_default(), &table.name);
         keys.iter().any(|key| !key.is_empty() && key.iter().all(|column| same.contains(column)))
     };
-    trigger.table.eq_ignore_ascii_case(&table.name)
+    trigger.table == table.name
         && CreateTrigger::parse(&trigger.sql)
             .is_some_and(|form| form.writes_to(&table.name).all(is_limited))
 }

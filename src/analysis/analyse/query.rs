@@ -85,7 +85,7 @@ impl Driver {
 
 /// The key columns of a table that is walked by a hidden rowid, without those that are `set`.
 pub fn guards(table: &Table, set: &[String]) -> Vec<String> {
-    let keys = table.key.iter().map(|key| key.name.clone());
+    let keys = table.key.iter().map(|key| key.name.to_string());
     let is_guard = |name: &String| table.column(name).is_some() && !set.contains(name);
     keys.filter(|_| table.key_kind == KeyKind::Rowid).filter(is_guard).collect()
 }
@@ -93,8 +93,8 @@ pub fn guards(table: &Table, set: &[String]) -> Vec<String> {
 /// The name under which a table declares a column, or the name of its rowid.
 pub fn declared(table: &Table, name: &str) -> String {
     match table.column(name) {
-        Some(column) => column.name.clone(),
-        None if table.key_kind == KeyKind::Integer => table.key[0].name.clone(),
+        Some(column) => column.name.to_string(),
+        None if table.key_kind == KeyKind::Integer => table.key[0].name.to_string(),
         None => table.scan.terms[0].sql.clone(),
     }
 }
@@ -102,7 +102,8 @@ pub fn declared(table: &Table, name: &str) -> String {
 impl Query {
     /// The query of an `UPDATE` or a `DELETE` of `table`.
     pub(crate) fn changing(clauses: &Clauses, table: &Table) -> Self {
-        let mut driver = Driver::new(table.clone(), clauses.alias.as_ref().unwrap_or(&table.name));
+        let mut driver =
+            Driver::new(table.clone(), clauses.alias.as_deref().unwrap_or(&table.name));
         // A common table expression hides a table from a query, but never the target of a write.
         if !clauses.with.is_empty() {
             driver.source = format!("main.{}", driver.source);

@@ -49,6 +49,6 @@ fn quote_next(scratch: &Connection, sql: &ParsedSql, compiled: &ParsedSql) -> Op
     let at = theirs.all().find(|at| theirs.bytes(&(*at..at + 1)).start == offset)?;
     (tokens.word(at).starts_with('"')
         && !tokens.is(at + 1, ".")
-        && tokens.name(at) == theirs.name(at))
+        && tokens.name(at).as_str() == theirs.name(at).as_str())
     .then(|| sql.edited(vec![single_quoted(&tokens, at)]))
 }

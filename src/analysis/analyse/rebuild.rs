@@ -6,6 +6,7 @@
 
 use super::rehearse::{How, Step};
 use crate::migration::script::Ddl;
+use crate::text::name::SqlName;
 
 /// What the counters of a statement that copies a whole table have as their verb.
 pub const REBUILD: &str = "rebuild";
@@ -17,7 +18,7 @@ const LEAD_MAX: usize = 200;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// The table that is rebuilt.
-    pub table: String,
+    pub table: SqlName,
     /// The position of the rebuild's first statement.
     pub first: usize,
     /// Whether this is the statement whose rows are copied.
@@ -40,15 +41,14 @@ fn is_incidental(step: &Step, is_after_copy: bool) -> bool {
 }
 
 /// The copy of a rebuild that begins with the first of `steps`: its table, the copy's number, and the number of its steps.
-fn recognise(steps: &[Step]) -> Option<(String, usize, usize)> {
+fn recognise(steps: &[Step]) -> Option<(SqlName, usize, usize)> {
     let copy =
         steps.iter().take(LEAD_MAX).position(|step| !matches!(step.how, How::Plain { .. }))?;
     let batched = steps[copy].batched()?;
     let (source, target) = (&batched.driver()?.name, &batched.clauses.table);
-    let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b);
-    let is_create = |step: &Step| matches!(step.ddl(), Some(Ddl::Create { kind, name }) if kind == "table" && same(name, target));
-    let renames = |step: &Step, old: &str, new: &str| matches!(step.ddl(), Some(Ddl::RenameTable { from, to }) if same(from, old) && same(to, new));
-    let drops = |step: &Step| step.dropped_table().is_some_and(|table| same(table, source));
+    let is_create = |step: &Step| matches!(step.ddl(), Some(Ddl::Create { kind, name }) if kind == "table" && name == target);
+    let renames = |step: &Step, old: &str, new: &str| matches!(step.ddl(), Some(Ddl::RenameTable { from, to }) if from == old && to == new);
+    let drops = |step: &Step| step.dropped_table().is_some_and(|table| table == source);
     let before: Vec<&Step> =
         steps[..copy].iter().filter(|step| !is_incidental(step, false)).collect();
     let mut after =
@@ -66,9 +66,8 @@ fn recognise(steps: &[Step]) -> Option<(String, usize, usize)> {
     };
     let is_fresh = steps[..copy].iter().all(|step| !is_create(step) || step.is_effective);
     // An index of another table would be built under the lock of the swap, and a DROP may prepare the next rebuild.
-    let is_foreign = |step: &Step| {
-        step.indexed_table().is_some_and(|other| !same(&other, table) && !same(&other, target))
-    };
+    let is_foreign =
+        |step: &Step| step.indexed_table().is_some_and(|other| other != table && other != target);
     let last = steps
         .iter()
         .enumerate()

@@ -12,12 +12,13 @@ use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
+use crate::text::name::SqlName;
 use crate::warning::Concern;
 
 /// A foreign key that refers to a dropped table at the end of the file.
 #[derive(Clone, Debug)]
 pub struct Dangling {
-    pub child: String,
+    pub child: SqlName,
     pub columns: Vec<String>,
     /// The same key as the `DROP TABLE` finds it, if later statements rename its table or a column.
     before_renames: Option<Box<Self>>,
@@ -33,7 +34,7 @@ impl Dangling {
                 rename.apply_to_column(&child, column);
             }
         }
-        let before_renames = (child != key.child || columns != key.columns)
+        let before_renames = (child.as_str() != key.child.as_str() || columns != key.columns)
             .then(|| Box::new(Self { child, columns, before_renames: None }));
         Self { child: key.child, columns: key.columns, before_renames }
     }
@@ -49,7 +50,7 @@ impl Dangling {
             "rows of table {} refer to {}, and DROP TABLE never cascades here; {keep} to keep those rows as they are, \
              or delete them earlier in the file",
             ident(&self.child),
-            ident(step.dropped_table().unwrap_or_default())
+            ident(step.dropped_table().map_or("", SqlName::as_str))
         ))
     }
 }
@@ -89,11 +90,9 @@ pub(super) fn cascading_children(
 /// The other tables that refer to table `name` with an `ON DELETE` action.
 pub fn children_with_actions(scratch: &Connection, name: &str) -> Result<Vec<String>, DbError> {
     let mut keys = references_to(scratch, name)?;
-    keys.retain(|key| {
-        key.on_delete != foreign_keys::Action::Check && !key.child.eq_ignore_ascii_case(name)
-    });
+    keys.retain(|key| key.on_delete != foreign_keys::Action::Check && key.child != name);
     keys.dedup_by(|a, b| a.child == b.child);
-    Ok(keys.into_iter().map(|key| key.child).collect())
+    Ok(keys.into_iter().map(|key| key.child.into()).collect())
 }
 
 /// Warns that the `DROP TABLE` of `step` leaves `children` alone, unless they are gone or dangle at the end of the file.
@@ -155,7 +154,7 @@ pub(super) fn is_renamed_away(statements: &[Statement]) -> bool {
     };
     let mut files = statements.split_inclusive(|statement| statement.settings.ends_member);
     files.next().unwrap_or_default().iter().any(|later| {
-        matches!(&later.action, Action::Schema(Ddl::Drop { kind, name }) if kind == "table" && name.eq_ignore_ascii_case(to))
+        matches!(&later.action, Action::Schema(Ddl::Drop { kind, name }) if kind == "table" && name == to)
     })
 }
 
@@ -204,7 +203,7 @@ pub(super) fn may_repair(step: &Step, keys: &[ForeignKey]) -> bool {
 /// Whether `step` may delete a parent of `key`, and whether it may change a parent's key: itself, or
 /// by triggers and cascades.
 pub fn changes_parents(step: &Step, key: &ForeignKey) -> ParentChanges {
-    let is_parent = |table: &str| table.eq_ignore_ascii_case(&key.parent);
+    let is_parent = |table: &str| table == key.parent;
     let columns: Vec<&str> = key.columns.iter().map(|(_, to)| to.as_str()).collect();
     let effects = step.effects().into_iter();
     let written = effects.flat_map(|all| all.triggers.values().chain([&all.direct])).flatten();
@@ -241,7 +240,7 @@ pub fn has_affected_children(
         return None;
     }
     let child = ident(&key.child);
-    let columns: Vec<String> = key.columns.iter().map(|(from, _)| from.clone()).collect();
+    let columns: Vec<String> = key.columns.iter().map(|(from, _)| from.to_string()).collect();
     let any_child = format!("SELECT 1 FROM main.{child} AS c WHERE {}", refers(&columns, "c."));
     if !conn.has(what, &any_child, []).ok()? {
         return Some(false);
@@ -250,8 +249,9 @@ pub fn has_affected_children(
     // Only the statement's own rows can be selected beforehand.
     let step = &steps[at];
     let batched = step.batched().filter(|batched| batched.verb != super::Verb::Insert)?;
-    let parent = batched.driver().filter(|table| table.name.eq_ignore_ascii_case(&key.parent))?;
-    let mut by_triggers = batched.effects.triggers.values().filter_map(|all| all.get(&parent.name));
+    let parent = batched.driver().filter(|table| table.name == key.parent)?;
+    let mut by_triggers =
+        batched.effects.triggers.values().filter_map(|all| all.get(parent.name.as_str()));
     let cascades_back = |other: &ForeignKey| {
         other.child == parent.name
             && other.on_delete == foreign_keys::Action::Cascade

@@ -88,7 +88,7 @@ fn copy_objects(
         (object.kind != "table", object.root_page != 0, object.kind == "trigger")
     });
     let mut objects: Vec<_> =
-        all.into_iter().filter_map(|object| Some((object.name, object.sql?))).collect();
+        all.into_iter().filter_map(|object| Some((object.name.to_string(), object.sql?))).collect();
     // The side tables that the view of a set reads must be copied too, because `ALTER TABLE` checks every view.
     let views = set_views(conn).definitions()?.concat();
     objects.retain(|(name, sql)| {
@@ -263,13 +263,11 @@ fn mark_search_merge(
     let is_plain = statement.action == Action::Rows && statement.temporary == Temporary::No;
     let Some(table) = statement.text.optimized_table().filter(|_| is_plain) else { return Ok(()) };
     let notices = |later_statement: &Statement| match &later_statement.action {
-        Action::Schema(ddl) => {
-            ddl.removes_from().is_some_and(|name| name.eq_ignore_ascii_case(&table))
-        }
+        Action::Schema(ddl) => ddl.removes_from().is_some_and(|name| name == table),
         _ => counts::first_call(&later_statement.text).is_some(),
     };
     if !later.iter().any(notices) && !db::full_text::fts5_tables(scratch, &table)?.is_empty() {
-        statement.action = Action::Afterwards(Upkeep::MergeSearchIndex(table));
+        statement.action = Action::Afterwards(Upkeep::MergeSearchIndex(table.into()));
     }
     Ok(())
 }

@@ -66,7 +66,7 @@ impl Rows {
         let source = &select.sources[0];
         let is_table = db::relation(scratch, &source.name)?
             .is_some_and(|[kind, ..]| kind == "table")
-            && !batched.clauses.with_names.iter().any(|one| one.eq_ignore_ascii_case(&source.name));
+            && !batched.clauses.with_names.contains(&source.name);
         let table = is_table.then(|| Table::read_to_index(scratch, &source.name).ok()).flatten();
         let mut values = Vec::new();
         for output in select.outputs() {

@@ -24,6 +24,7 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, RolledBack, Statement};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "run a statement";
 
@@ -90,14 +91,14 @@ pub fn run(
 }
 
 /// The table of the index or the trigger that `action` is about to drop.
-fn owner(scratch: &Connection, action: &Action) -> Result<Option<String>, DbError> {
+fn owner(scratch: &Connection, action: &Action) -> Result<Option<SqlName>, DbError> {
     let Action::Schema(Ddl::Drop { kind, name }) = action else { return Ok(None) };
     Ok(Objects::of(scratch).kinds(&[kind]).named(name).first()?.map(|object| object.table))
 }
 
 impl Trial {
     /// `step` has just been rehearsed on `scratch`. `owner` is what [`owner`] has found before that.
-    fn new(scratch: &mut Connection, step: Step, owner: Option<String>) -> Result<Self, DbError> {
+    fn new(scratch: &mut Connection, step: Step, owner: Option<SqlName>) -> Result<Self, DbError> {
         let mut read = Some(step.reads());
         if step.statement.action == Action::Rows && !step.begins_with("create") {
             db::fire_triggers(scratch, true)?;
@@ -105,9 +106,9 @@ impl Trial {
         }
         let effects = step.effects().into_iter();
         let written = effects.flat_map(|all| all.triggers.values().chain([&all.direct])).flatten();
-        let altered = step.ddl().and_then(Ddl::changed_table).map(str::to_owned);
+        let altered = step.ddl().and_then(Ddl::changed_table).cloned();
         let named = [owner, altered, step.indexed_table()].into_iter().flatten();
-        let changed = written.map(|(table, _)| table.clone()).chain(named);
+        let changed = written.map(|(table, _)| table.clone()).chain(named.map(String::from));
         let tables = read.map(|read| read.into_keys().chain(changed).collect());
         Ok(Self { step, tables })
     }

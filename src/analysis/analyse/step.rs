@@ -17,6 +17,7 @@ use crate::db::{DbError, Table};
 use crate::job::state::ChangeRow;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary, Upkeep};
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 
 /// One statement, as it will run.
 #[derive(Clone, Debug)]
@@ -119,9 +120,9 @@ impl Step {
     }
 
     /// The table that the statement fills, if the application must not see that table half filled.
-    pub fn refilled_table(&self) -> Option<&str> {
+    pub fn refilled_table(&self) -> Option<&SqlName> {
         self.doubts.iter().find_map(|doubt| match doubt {
-            Doubt::Refills(table) => Some(table.as_str()),
+            Doubt::Refills(table) => Some(table),
             Doubt::AddsParents(_) | Doubt::RemovesParents(_) => None,
         })
     }
@@ -150,11 +151,11 @@ impl Step {
             return self.ddl().cloned();
         }
         let name = Creation::of(&self.sql)?.table;
-        Some(Ddl::Create { kind: "table".to_owned(), name })
+        Some(Ddl::Create { kind: "table".to_owned(), name: name.into() })
     }
 
     /// The name that the statement gives to a table, an index, a view or a trigger, even a temporary one.
-    pub fn given_name(&self) -> Option<String> {
+    pub fn given_name(&self) -> Option<SqlName> {
         match &self.statement.action {
             Action::Schema(Ddl::Create { name, .. } | Ddl::RenameTable { to: name, .. }) => {
                 Some(name.clone())
@@ -191,7 +192,7 @@ impl Step {
     }
 
     /// The table that the statement drops.
-    pub fn dropped_table(&self) -> Option<&str> {
+    pub fn dropped_table(&self) -> Option<&SqlName> {
         match self.ddl()? {
             Ddl::Drop { kind, name } if kind == "table" => Some(name),
             _ => None,
@@ -199,7 +200,7 @@ impl Step {
     }
 
     /// The table of a `CREATE INDEX`.
-    pub fn indexed_table(&self) -> Option<String> {
+    pub fn indexed_table(&self) -> Option<SqlName> {
         let is_index = matches!(self.ddl(), Some(Ddl::Create { kind, .. }) if kind == "index");
         is_index.then(|| self.sql.owning_table())?
     }
@@ -255,10 +256,7 @@ impl Step {
     /// Whether the statement may change the rows or the definition of `table`.
     pub fn changes(&self, table: &str) -> bool {
         self.written_tables().any(|name| name.eq_ignore_ascii_case(table))
-            || self
-                .ddl()
-                .and_then(Ddl::changed_table)
-                .is_some_and(|name| name.eq_ignore_ascii_case(table))
+            || self.ddl().and_then(Ddl::changed_table).is_some_and(|name| name == table)
     }
 
     /// Whether the statement writes `sqlite_schema`, which is only possible in the locked way.
@@ -283,7 +281,7 @@ impl Step {
         let (table, tokens) = (batched.driver()?, self.sql.tokens());
         let end = tokens.find(tokens.all(), "where returning order limit")?;
         let key =
-            table.scan.qualified(&ident(batched.clauses.alias.as_ref().unwrap_or(&table.name)));
+            table.scan.qualified(&ident(batched.clauses.alias.as_deref().unwrap_or(&table.name)));
         let chosen = batched.query.keys_only().sql(Rows::All, false);
         // With a `FROM` clause, the condition must stay, because it also joins the rows.
         let is_join = matches!(batched.clauses.body, Body::Update { from: Some(_), .. });

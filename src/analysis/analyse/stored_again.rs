@@ -10,6 +10,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, KeyKind, Sql, Table};
 use crate::migration::script::{self, Ddl, ParsedSql};
 use crate::text::clauses::{Body, Clauses, listed_columns};
+use crate::text::name::SqlName;
 
 /// Whether a step inserts or replaces rows and does not set foreign keys, so that it is worth looking at the keys.
 pub fn may_occur(steps: &[Step]) -> bool {
@@ -33,7 +34,7 @@ pub fn occurs(conn: &Connection, steps: &[Step], at: usize, key: &ForeignKey) ->
         return false;
     }
     let clauses = step.sql.clauses();
-    if !clauses.table.eq_ignore_ascii_case(&key.parent) || matches!(clauses.body, Body::Delete(_)) {
+    if clauses.table != key.parent || matches!(clauses.body, Body::Delete(_)) {
         return false;
     }
     let reaches = |at: usize| has_affected_children(conn, steps, at, key) != Some(false);
@@ -60,12 +61,10 @@ pub fn occurs(conn: &Connection, steps: &[Step], at: usize, key: &ForeignKey) ->
     let Ok(parent) = Table::read_to_index(conn, &key.parent) else { return true };
     let (select, mut columns) = find_rows(&step.sql, clauses);
     if columns.is_empty() {
-        columns.extend(parent.stored_columns().map(|column| column.name.clone()));
+        columns.extend(parent.stored_columns().map(|column| column.name.to_string()));
     }
-    let place = |(_, name): &(String, String)| {
-        columns
-            .iter()
-            .position(|column| super::query::declared(&parent, column).eq_ignore_ascii_case(name))
+    let place = |(_, name): &(SqlName, SqlName)| {
+        columns.iter().position(|column| super::query::declared(&parent, column) == name)
     };
     let Some(places) = key.columns.iter().map(place).collect::<Option<Vec<_>>>() else {
         // An emptied table gives the same ids again.

@@ -61,7 +61,7 @@ fn list_read_once(
         let before = at.wrapping_sub(if tokens.is(at.wrapping_sub(1), ".") { 3 } else { 1 });
         if at < with_end
             || tokens.is(before, "in")
-            || clauses.with_names.iter().any(|one| one.eq_ignore_ascii_case(&name))
+            || clauses.with_names.contains(&name)
             || db::relation(scratch, &name)?.is_some_and(|[kind, ..]| kind == "view")
         {
             sources.push(ident(&name));

@@ -75,9 +75,8 @@ impl CallRows<'_, '_> {
             at = open;
         }
         keys.extend(match clauses.body {
-            Body::Update { .. } | Body::Delete(_) => {
-                self.key_of_table(&clauses.table, clauses.alias.as_ref().unwrap_or(&clauses.table))
-            }
+            Body::Update { .. } | Body::Delete(_) => self
+                .key_of_table(&clauses.table, clauses.alias.as_deref().unwrap_or(&clauses.table)),
             Body::Insert { .. } | Body::Values => self.keys_in_query(tokens.all(), at, calls),
         }?);
         Some(keys)
@@ -172,7 +171,7 @@ fn group_terms(select: &Select) -> Vec<String> {
 fn may_be_common_table(tokens: &Tokens<'_>, name: &str) -> bool {
     tokens.all().any(|at| {
         tokens.is_any(at.wrapping_sub(1), "with recursive ,")
-            && tokens.name(at).eq_ignore_ascii_case(name)
+            && tokens.name(at) == name
             && (tokens.is(at + 1, "(")
                 || tokens.is(at + 1, "as") && tokens.is_any(at + 2, "( not materialized"))
     })

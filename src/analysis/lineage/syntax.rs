@@ -7,6 +7,8 @@ use sqlite3_parser::ast::{
     Upsert, UpsertDo,
 };
 
+use crate::text::name::SqlName;
+
 pub(crate) use crate::text::lexer::unquoted;
 
 /// The text of a syntax tree.
@@ -132,7 +134,7 @@ pub(crate) fn ignores(upsert: &Upsert<'_>) -> bool {
 /// A table, a view or a common table expression in a `FROM` clause.
 pub(crate) struct NamedTable<'a> {
     pub name: &'a QualifiedName<'a>,
-    pub alias: String,
+    pub alias: SqlName,
 }
 
 impl<'a> NamedTable<'a> {
@@ -142,7 +144,7 @@ impl<'a> NamedTable<'a> {
         let named = |table: &'a SelectTable<'a>| {
             let SelectTable::Table(name, alias, None) = table else { return None };
             let alias = alias.as_ref().map_or(&name.name, |(As::As(one) | As::Elided(one))| one);
-            Some(Self { name, alias: unquoted(alias.0) })
+            Some(Self { name, alias: unquoted(alias.0).into() })
         };
         from.select.into_iter().chain(joined).map(named).collect()
     }
@@ -155,7 +157,7 @@ impl<'a> NamedTable<'a> {
     /// Whether `expr` is `column`, alone or after this table's alias.
     pub fn has_column(&self, expr: &Expr<'_>, column: &str) -> bool {
         let is_own = match expr {
-            Expr::Qualified(table, _) => unquoted(table.0).eq_ignore_ascii_case(&self.alias),
+            Expr::Qualified(table, _) => unquoted(table.0) == self.alias,
             _ => matches!(expr, Expr::Id(_) | Expr::Name(_)),
         };
         is_own && column_name(expr).eq_ignore_ascii_case(column)

@@ -100,7 +100,7 @@ pub(super) fn refuse_use(id: &str, column: &ColumnName, other: &str, has_begun: 
 /// Whether `sql` may refer to `name`.
 fn mentions(sql: &str, name: &str) -> bool {
     let Ok(tokens) = Tokens::new(sql) else { return true };
-    tokens.all().any(|at| !tokens.is_literal(at) && tokens.name(at).eq_ignore_ascii_case(name))
+    tokens.all().any(|at| !tokens.is_literal(at) && tokens.name(at) == name)
 }
 
 impl ColumnName {
@@ -131,7 +131,7 @@ impl ColumnName {
             ));
         }
         for (id, order) in Order::list_readable(conn)? {
-            let is_rolling = order.wanted.rolling.iter().any(|it| it.table == table.name);
+            let is_rolling = order.wanted.rolling.iter().any(|it| it.table == table.name.as_str());
             if is_rolling && mute::is_muting(conn, &id)? {
                 return Ok(Some(format!("the rolling add {id} has to end first")));
             }

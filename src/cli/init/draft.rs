@@ -54,7 +54,7 @@ impl Subject<'_> {
             }
             _ => false,
         };
-        let sources = table.columns.iter().filter(|other| other.name != column);
+        let sources = table.columns.iter().filter(|other| other.name.as_str() != column);
         let edit = comment(&format!(
             "EDIT this line: an SQL expression over the columns of the same row. Available: {}",
             list(sources.map(|column| name(&column.name)))
@@ -234,7 +234,7 @@ impl Subject<'_> {
                 "table {} has no column {}; there are {}",
                 table.sql(),
                 ident(self.column),
-                list(table.columns.iter().map(|column| column.name.clone()))
+                list(table.columns.iter().map(|column| column.name.to_string()))
             ))
         })
     }

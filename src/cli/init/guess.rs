@@ -63,7 +63,7 @@ fn from_columns(table: &Table, target: &str) -> Vec<(String, String)> {
     let mut related: Vec<&Column> = table
         .columns
         .iter()
-        .filter(|column| !column.name.eq_ignore_ascii_case(target) && column.key_position == 0)
+        .filter(|column| column.name != target && column.key_position == 0)
         .filter(|column| !column.type_name.eq_ignore_ascii_case("BLOB") && shared(column) > 0)
         .collect();
     related.sort_by_cached_key(|column| std::cmp::Reverse(shared(column)));

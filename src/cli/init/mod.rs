@@ -184,7 +184,7 @@ fn list_tables(
             rows if rows > ROWS_COUNTED => format!("over {} rows", units::count(ROWS_COUNTED)),
             rows => format!("{} rows", units::count(rows)),
         };
-        let columns: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
+        let columns: Vec<String> = table.columns.iter().map(|c| c.name.to_string()).collect();
         text += &lines("  ", &format!("{name} ({shown}): {}", list(columns.iter().cloned())));
         listed.push(json!({ "name": name, "columns": columns, "rows": rows }));
         // The largest table is the most interesting one. Adds and removes belong to a set.
@@ -227,11 +227,11 @@ fn example_of(conn: &Connection, table: &Table, kind: Kind) -> Result<Option<Str
             let text = others.find(|c| Affinity::of(&c.type_name, table.strict) == Affinity::Text);
             Some(text.map_or_else(|| "note".to_owned(), |column| format!("{}_lower", column.name)))
         }
-        Kind::Index => others.next().map(|column| column.name.clone()),
+        Kind::Index => others.next().map(|column| column.name.to_string()),
         Kind::Set => {
             for column in others {
                 if draft::format_of(conn, table, &column.name)?.is_some() {
-                    return Ok(Some(column.name.clone()));
+                    return Ok(Some(column.name.to_string()));
                 }
             }
             None

@@ -32,6 +32,7 @@ use crate::db::crdt::environment;
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
 use crate::db::{DbError, Sql, has_table};
+use crate::text::name::SqlName;
 
 /// The kind of the event that has the name of an index which dotfill builds.
 const EVENT: &str = "agent-index";
@@ -114,7 +115,7 @@ pub struct Pending {
 
 /// The last time that a migration began to build an index.
 struct Build {
-    name: String,
+    name: SqlName,
     migration: String,
     at: SystemTime,
     /// The id of its event.
@@ -263,7 +264,7 @@ impl<'c> Node<'c> {
         let written = written.filter(|one| one.position != IndexPosition::Hidden);
         let mut all: Vec<&CreateIndex> = Vec::new();
         for index in self.present.iter().chain(&self.recorded).chain(written.map(|it| &it.index)) {
-            if !all.iter().any(|seen| seen.name.eq_ignore_ascii_case(&index.name))
+            if !all.iter().any(|seen| seen.name == index.name)
                 && is_agents_table(self.conn, &index.table)?
             {
                 all.push(index);
@@ -273,13 +274,12 @@ impl<'c> Node<'c> {
     }
 
     fn find_facts<'f>(&'f self, index: &'f CreateIndex) -> Facts<'f> {
-        let is_it = |name: &String| name.eq_ignore_ascii_case(&index.name);
         Facts {
             index,
-            is_present: self.present.iter().any(|one| is_it(&one.name)),
-            is_recorded: self.recorded.iter().any(|one| is_it(&one.name)),
+            is_present: self.present.iter().any(|one| one.name == index.name),
+            is_recorded: self.recorded.iter().any(|one| one.name == index.name),
             written: self.find_written(index, IndexPosition::AfterTable),
-            build: self.builds.iter().find(|build| is_it(&build.name)),
+            build: self.builds.iter().find(|build| build.name == index.name),
         }
     }
 
@@ -325,7 +325,7 @@ impl<'c> Node<'c> {
             return Ok(Some(movement(written, problem)));
         }
         // The agent leaves alone a table that its files lack.
-        let is_its_table = |name: &String| name.eq_ignore_ascii_case(&index.table);
+        let is_its_table = |name: &String| name == index.table;
         let is_managed = match &self.files {
             Some(_) => table_file.is_some(),
             None => facts.build.is_some() || self.recorded_tables.iter().any(is_its_table),

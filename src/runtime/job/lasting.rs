@@ -13,6 +13,7 @@ use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::schema::{Object, Objects};
 use crate::db::{DbError, Doing, Sql, Table, definition, has_table};
+use crate::text::name::SqlName;
 
 /// How the names of the triggers begin that last as long as the view of a set. No migration id contains a colon.
 pub const LASTING: &str = "_dotfill_kept_set:";
@@ -109,8 +110,8 @@ pub fn drop_refusals(conn: &Connection, table: &str, column: &str) -> Result<(),
 
 /// The old form of a finished set, as the triggers show that refuse its writes. They outlast `forget`.
 pub struct FormerList {
-    pub table: String,
-    pub column: String,
+    pub table: SqlName,
+    pub column: SqlName,
     /// Whether each row of that table is one element.
     pub is_child_table: bool,
 }
@@ -126,7 +127,7 @@ impl FormerList {
             let insert = kept.iter().find(|other| other.name == format!("{prefix}_insert"));
             let Some(insert) = insert else { continue };
             // Both forms of that trigger test whether the new list is empty.
-            let is_tested = |name: &String| {
+            let is_tested = |name: &SqlName| {
                 insert.definition().contains(&format!("NEW.{} COLLATE BINARY IN (", ident(name)))
             };
             let sql = "SELECT name FROM pragma_table_info(?1, 'main')";
@@ -138,7 +139,7 @@ impl FormerList {
     }
 
     pub fn is(&self, table: &str, column: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+        self.table == table && self.column == column
     }
 }
 

@@ -22,6 +22,7 @@ use crate::db::quote::{ident, list, text};
 use crate::db::schema::{Object, Objects};
 use crate::db::sql_tokens::tokens;
 use crate::db::{self, DbError, Doing, KeyKind, SqliteVersion, Table};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "watch the written rows";
 /// The condition for all rows of a table.
@@ -80,7 +81,11 @@ impl ComputedIndex {
 
     fn built(&self) -> Written {
         let Definition { name, table, .. } = &self.0[1];
-        Written { table: table.clone(), index: Some(name.clone()), ..Written::default() }
+        Written {
+            table: table.clone().into(),
+            index: Some(name.clone().into()),
+            ..Written::default()
+        }
     }
 }
 
@@ -243,7 +248,7 @@ impl WriteGuard {
             return Ok(None);
         }
         // The evidence costs a pass over each table with such an index, which only a build is worth.
-        let builds_folded = |name: &String| {
+        let builds_folded = |name: &SqlName| {
             let mut built = expected.iter().filter(|index| index.is("index", name));
             built.any(|index| !Folding::list(&tokens(&index.sql)).is_empty())
         };
@@ -290,7 +295,7 @@ impl WriteGuard {
         self.trees = Objects::of(conn).kinds(&["table", "index"]).all()?;
         self.indexes.clear();
         for index in self.trees.iter().filter(|tree| tree.kind == "index" && tree.sql.is_some()) {
-            if self.written.iter().any(|write| write.table.eq_ignore_ascii_case(&index.table)) {
+            if self.written.iter().any(|write| write.table == index.table) {
                 let found =
                     ComputedIndex::read(conn, &index.name, &index.table, index.definition())?;
                 self.indexes.extend(found.map(|found| (index.clone(), found)));
@@ -317,20 +322,20 @@ impl WriteGuard {
         for (object, index) in &self.indexes {
             // An index under a reserved name reads columns that have such names too.
             let is_reserved = object.name.starts_with(OWN);
-            let is_named = |name: &String| name.eq_ignore_ascii_case(&object.name);
-            let is_built =
-                self.written.iter().any(|write| write.index.as_ref().is_some_and(is_named));
+            let is_built = self
+                .written
+                .iter()
+                .any(|write| write.index.as_ref().is_some_and(|name| name == object.name));
             if is_built && before.as_ref().is_some_and(|before| self.is_new(object, before)) {
                 self.check.check(conn, index, ALL_ROWS)?;
                 continue;
             }
-            let found = rows.iter().find(|(table, _)| table.eq_ignore_ascii_case(&object.table));
+            let found = rows.iter().find(|(table, _)| table == object.table);
             let Some((_, found)) = found.filter(|(_, rows)| !rows.is_empty()) else { continue };
             let condition = found.condition(&Table::read_to_index(conn, &object.table)?);
             let mut write =
                 if is_reserved { index.built() } else { Written { index: None, ..index.built() } };
-            let writes =
-                self.written.iter().filter(|write| write.table.eq_ignore_ascii_case(&object.table));
+            let writes = self.written.iter().filter(|write| write.table == object.table);
             writes.for_each(|other| write.rows.add(&other.rows));
             self.check.check_write(conn, index, &write, &condition)?;
         }

@@ -14,7 +14,6 @@ pub fn is_retired(conn: &Connection, table: &str, column: &str) -> Result<bool, 
     let names_it = format!("WHEN NEW.col_name = {} COLLATE", text(column)).to_ascii_lowercase();
     let triggers = Objects::triggers(conn).matching("_dotfill_mute_*_merge").all()?;
     Ok(triggers.iter().any(|trigger| {
-        trigger.table.eq_ignore_ascii_case(&clock)
-            && trigger.definition().to_ascii_lowercase().contains(&names_it)
+        trigger.table == clock && trigger.definition().to_ascii_lowercase().contains(&names_it)
     }))
 }

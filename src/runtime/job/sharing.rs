@@ -171,7 +171,7 @@ fn read_claims_of_changes(conn: &Connection) -> Result<Vec<Claim>, DbError> {
             claims.push(Claim { migration: change.migration.clone(), hold, object });
         };
         for trigger in triggers {
-            add(Hold::Triggers(change.n), trigger.table);
+            add(Hold::Triggers(change.n), trigger.table.into());
         }
         for object in list_made(conn, &change)? {
             add(Hold::Makes(change.kind), object);

@@ -75,5 +75,5 @@ fn time(job: &mut Job<'_>, trial: Trial<'_>, bound: Duration) -> Result<Option<D
 
 fn list_trees(conn: &Connection) -> Result<Vec<String>, DbError> {
     let objects = Objects::of(conn).all()?.into_iter();
-    Ok(objects.filter(|object| object.root_page != 0).map(|object| object.name).collect())
+    Ok(objects.filter(|object| object.root_page != 0).map(|object| object.name.into()).collect())
 }

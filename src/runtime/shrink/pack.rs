@@ -114,7 +114,7 @@ impl Tree<'_> {
             } else {
                 all.named(self.name)
             };
-            let tree = some.trees()?.into_iter().find(|tree| tree.name == self.name);
+            let tree = some.trees()?.into_iter().find(|tree| tree.name.as_str() == self.name);
             self.known = tree.map(|tree| (version, tree.root())).filter(|(_, root)| *root > 1);
         }
         let Some((_, root)) = self.known else { return Ok(None) };

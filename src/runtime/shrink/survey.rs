@@ -76,7 +76,7 @@ impl TableSpace {
         } else {
             self.skipped = None;
             self.bytes_packable += bytes(fill.freed.floor());
-            self.trees.push((tree.name, fill.leaves as u64));
+            self.trees.push((tree.name.into(), fill.leaves as u64));
         }
     }
 }
@@ -89,18 +89,19 @@ fn is_ours(name: &str) -> bool {
 fn sample_tables(conn: &Connection, mut sample_leaves: usize) -> Result<Vec<TableSpace>> {
     let db = Path::new(conn.path().unwrap_or_default());
     let mut guard = WalGuard::new(db, Tuning::default().wal_bytes_max);
-    let (mut by_name, mut sampled) = (BTreeMap::<String, TableSpace>::new(), BTreeSet::new());
+    let (mut by_name, mut sampled) =
+        (BTreeMap::<String, TableSpace>::new(), BTreeSet::<String>::new());
     loop {
         // The smallest sample ends only between two trees, so that each snapshot makes progress.
         let is_complete = guard.read(sample_leaves > 0, |pages| {
             for tree in Objects::of(pages.conn).trees()? {
-                if sampled.contains(&tree.name) {
+                if sampled.contains(tree.name.as_str()) {
                     continue;
                 }
                 let fill = Fill::of(pages, tree.root(), sample_leaves)?;
-                sampled.insert(tree.name.clone());
+                sampled.insert(tree.name.to_string());
                 let table = by_name.entry(tree.table.to_ascii_lowercase()).or_insert_with(|| {
-                    TableSpace { name: tree.table.clone(), ..TableSpace::default() }
+                    TableSpace { name: tree.table.to_string(), ..TableSpace::default() }
                 });
                 table.add(tree, &fill, pages.header.page_bytes);
                 if guard.is_exceeded() {

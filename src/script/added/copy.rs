@@ -24,7 +24,7 @@ impl Additions<'_> {
     pub(super) fn looks_up(&self, table: &str) -> bool {
         self.effective().iter().any(|one| match &one.action {
             Action::Rows => {
-                let is_target = one.text.clauses().table.eq_ignore_ascii_case(table);
+                let is_target = one.text.clauses().table == table;
                 one.text.count_unqualifying(table) > usize::from(is_target)
                     || one.text.has_phrase("indexed by")
             }
@@ -83,7 +83,9 @@ impl Additions<'_> {
 
         let read = self.list_read_columns(table);
         let value = |column: &Column| match column {
-            _ if keyless.is_none() || read.contains(&column.name) => ident(&column.name),
+            _ if keyless.is_none() || read.iter().any(|name| name == column.name) => {
+                ident(&column.name)
+            }
             Column { not_null: false, .. } => "NULL".to_owned(),
             _ if column.is_declared_blob() => "x''".to_owned(),
             _ => "0".to_owned(),
@@ -118,7 +120,7 @@ impl Additions<'_> {
                 || column.key_position > 0 && table.key_kind != KeyKind::Rowid
                 || statements.iter().any(|one| one.text.mentions(&[&column.name]))
         };
-        let names = table.columns.iter().filter(is_read).map(|column| column.name.clone());
+        let names = table.columns.iter().filter(is_read).map(|column| column.name.to_string());
         table.with_bases(&names.collect::<Vec<_>>())
     }
 }

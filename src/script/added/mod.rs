@@ -25,20 +25,21 @@ use crate::statement::history::members::StoredGroup;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::bare::Footprint;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 
 /// One thing that a file has created.
 #[derive(Clone, Debug)]
 enum Added {
-    Table(String),
+    Table(SqlName),
     /// Of a table that existed before.
     Column {
-        table: String,
-        column: String,
+        table: SqlName,
+        column: SqlName,
     },
     /// An index, a view or a trigger.
     Other {
         kind: String,
-        name: String,
+        name: SqlName,
         definition: ParsedSql,
     },
 }
@@ -219,11 +220,11 @@ impl<'m> Additions<'m> {
                 return Ok(Some(format!("its table {} no longer exists", ident(name))));
             }
             let uses = |one: &&Object| {
-                one.table.eq_ignore_ascii_case(name)
+                one.table == name
                     || one.kind != "index" && ParsedSql::new(one.definition()).mentions(&[name])
             };
             let refers = |key: &&ForeignKey| {
-                key.parent.eq_ignore_ascii_case(name)
+                key.parent == name
                     && !self.has_table(&key.child)
                     && !key.columns.iter().any(|(column, _)| self.has_column(&key.child, column))
             };
@@ -296,8 +297,8 @@ impl<'m> Additions<'m> {
 impl Added {
     fn is(&self, of_kind: &str, named: &str) -> bool {
         match self {
-            Self::Table(name) => of_kind == "table" && name.eq_ignore_ascii_case(named),
-            Self::Other { kind, name, .. } => kind == of_kind && name.eq_ignore_ascii_case(named),
+            Self::Table(name) => of_kind == "table" && name == named,
+            Self::Other { kind, name, .. } => kind == of_kind && name == named,
             Self::Column { .. } => false,
         }
     }

@@ -57,7 +57,7 @@ impl Additions<'_> {
             let quote = |sql: &String| conn.value(WHAT, &format!("SELECT quote({sql})"), []).ok();
             let default =
                 column.default.as_ref().and_then(quote).unwrap_or_else(|| "NULL".to_owned());
-            columns.push(NewColumn { name: column.name.clone(), default, table });
+            columns.push(NewColumn { name: column.name.to_string(), default, table });
         }
         Ok(columns)
     }

@@ -32,6 +32,7 @@ use crate::migration::script::Ddl;
 use crate::runner::Runner;
 use crate::runner::conflicts::drain::Drain;
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// Why an alter that stamps values has no online way. A copy cannot know the `db_version` of its
 /// switch, and with a later one every replica would send all those values to every other.
@@ -53,7 +54,7 @@ pub(crate) enum ChangeKind {
     /// A statement that writes rows without change records, and the tables that it uses.
     Rows { tables: Vec<String>, sql: String },
     /// The extension's own `crsql_commit_alter`, after changes that the clock rows cannot follow.
-    Commit(String),
+    Commit(SqlName),
     /// `crsql_as_crr` of a plain table.
     AsCrr(String),
     /// `crsql_as_table` of a replicated one.
@@ -75,8 +76,8 @@ pub(crate) fn original_name(earlier: &[Change], table: &str, column: &str) -> St
     let mut name = column;
     for ddl in earlier.iter().rev().filter_map(Change::ddl) {
         if let Ddl::RenameColumn { table: own, from, to } = ddl
-            && own.eq_ignore_ascii_case(table)
-            && to.eq_ignore_ascii_case(name)
+            && own == table
+            && to == name
         {
             name = from;
         }

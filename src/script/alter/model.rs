@@ -18,6 +18,7 @@ use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::runner::{Runner, replicated};
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// Later jobs go through all key numbers up to the highest, so these must not be much sparser than
 /// the rows.
@@ -117,7 +118,8 @@ impl<'c> Model<'c> {
         self.rehearse_on(runner, &mut scratch)?;
         let table = Table::read(&scratch, name)?;
         let has_its_key = |known: Table| {
-            let is_known = |name: &String| known.columns.iter().any(|one| one.name == *name);
+            let is_known =
+                |name: &SqlName| known.columns.iter().any(|one| one.name.as_str() == name.as_str());
             known.columns.len() == table.key.len() + 1
                 && table.key.iter().all(|key| is_known(&key.name))
         };
@@ -173,8 +175,8 @@ pub(super) fn is_key(
 ) -> Result<bool, DbError> {
     let is_added = |(at, change): (usize, &Change)| {
         matches!(change.ddl(), Some(Ddl::AddColumn { table: own, column: added })
-            if own.eq_ignore_ascii_case(table)
-                && added.eq_ignore_ascii_case(&original_name(&earlier[at..], table, column)))
+            if own == table
+                && added == original_name(&earlier[at..], table, column))
     };
     let is_new = earlier.iter().enumerate().any(is_added);
     Ok(!is_new && follow::is_key(conn, table, &original_name(earlier, table, column))?)

@@ -47,7 +47,7 @@ fn publish_table(runner: &mut Runner<'_, '_>, name: &str) -> Result<()> {
     let cr = CrTable::named(name);
     let table = Table::read_to_index(job.conn(), name)?;
     let cells = table.count_rows(job.conn())? * stamp::column_names(&table).len() as u64;
-    let table_bytes: u64 = db::size::estimated(job.conn(), &[table.name])?.iter().sum();
+    let table_bytes: u64 = db::size::estimated(job.conn(), &[table.name.into()])?.iter().sum();
     let record_bytes = RECORD_BYTES + table_bytes / cells.max(1);
     let mut sent = cells.saturating_sub(stamp::count_unpublished(job.conn(), &cr)?);
     job.pace.forget_speed();

@@ -28,6 +28,7 @@ use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::review::LOSSES;
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 use crate::warning::Concern;
 use crate::way::{Decision, Fallback, Pending, Recorded, Way};
 
@@ -286,7 +287,7 @@ fn ask_for_sizes(steps: &[Step]) -> Vec<String> {
     let mut tables = BTreeSet::new();
     for step in steps {
         tables.extend(step.reads().into_keys());
-        let changed = step.ddl().and_then(Ddl::changed_table);
+        let changed = step.ddl().and_then(Ddl::changed_table).map(SqlName::as_str);
         tables.extend(step.written_tables().chain(changed).map(str::to_owned));
     }
     let small = thresholds().small_rows;

@@ -82,7 +82,7 @@ pub(crate) fn may_write(
     must_end: &dyn Fn() -> bool,
 ) -> Result<bool, DbError> {
     let mut columns = writable_columns(conn, table)?;
-    columns.retain(|column| !dropped.iter().any(|name| name.eq_ignore_ascii_case(&column.name)));
+    columns.retain(|column| !dropped.iter().any(|name| name == column.name));
     if columns.iter().any(|column| is_for_blobs(table, column)) {
         return Ok(true);
     }
@@ -117,7 +117,7 @@ pub(crate) fn writable_columns<'t>(
                WHERE term.name NOT NULL AND list.name NOT GLOB '_dotfill*'";
     let indexed: Vec<String> = conn.all(WHAT, sql, [&table.name], |row| row.get(0))?;
     let is_writable = |column: &&Column| {
-        table.key_kind != KeyKind::WithoutRowid && !indexed.contains(&column.name)
+        table.key_kind != KeyKind::WithoutRowid && !indexed.iter().any(|name| name == column.name)
     };
     Ok(table.stored_columns().filter(is_writable).collect())
 }

@@ -19,7 +19,7 @@ fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbErro
     let indexes = Objects::indexes(conn).prefixed(prefix).all()?.into_iter();
     Ok(indexes
         .filter(|index| !index.table.starts_with("_dotfill"))
-        .map(|index| index.name)
+        .map(|index| index.name.into())
         .collect())
 }
 

@@ -15,7 +15,7 @@ const WHAT: &str = "find the rows that a write affects";
 impl RelatedRows for Plan {
     fn covers(&self, table: &str) -> bool {
         let mut nodes = self.copies.iter().flat_map(|copy| &copy.flow.nodes);
-        nodes.any(|node| self.sources[node.source].table.name.eq_ignore_ascii_case(table))
+        nodes.any(|node| self.sources[node.source].table.name == table)
     }
 
     fn load(&self, conn: &Connection, images: Images<'_>, load: Load<'_>) -> Result<(), DbError> {
@@ -47,7 +47,7 @@ impl RelatedRows for Plan {
         table: &str,
         columns: &[String],
     ) -> Result<Option<String>, DbError> {
-        let copy = self.copies.iter().find(|copy| copy.name.eq_ignore_ascii_case(table));
+        let copy = self.copies.iter().find(|copy| copy.name == table);
         let Some(copy) = copy else { return Ok(None) };
         let value = |name: &String| {
             let is_named = |at: &usize| copy.shape.columns[*at].name.eq_ignore_ascii_case(name);

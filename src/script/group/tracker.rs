@@ -125,8 +125,8 @@ impl Noting<'_> {
         let lists = [Objects::of(self.scratch).all(), Objects::temporary(self.scratch).all()];
         let mut objects: Vec<Object> = lists.into_iter().flatten().flatten().collect();
         for object in &mut objects {
-            object.name.make_ascii_lowercase();
-            object.table.make_ascii_lowercase();
+            object.name = object.name.to_ascii_lowercase().into();
+            object.table = object.table.to_ascii_lowercase().into();
         }
         objects.retain(|object| !object.name.starts_with("sqlite_"));
         objects
@@ -150,7 +150,7 @@ fn reach(objects: &[Object], mut words: Tables) -> Tables {
             if object.table == word {
                 words.extend(names(&ParsedSql::new(object.definition())));
             } else if is_inner_table(&word, object) {
-                words.insert(object.name.clone());
+                words.insert(object.name.to_string());
             }
         }
     }
@@ -160,7 +160,7 @@ fn reach(objects: &[Object], mut words: Tables) -> Tables {
 /// Whether `table` may be one in which the virtual table `owner` keeps its data.
 fn is_inner_table(table: &str, owner: &Object) -> bool {
     owner.kind == "table"
-        && table.strip_prefix(&owner.name).is_some_and(|suffix| suffix.starts_with('_'))
+        && table.strip_prefix(owner.name.as_str()).is_some_and(|suffix| suffix.starts_with('_'))
 }
 
 /// The rows and all columns of `tables`.

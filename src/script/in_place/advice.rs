@@ -98,9 +98,9 @@ pub(crate) fn advise_indexes(
         );
         trial.execute_batch("SAVEPOINT trial").doing("try an index")?;
         let with = trial.execute_batch(&create).ok().and_then(|()| scans(batched, &trial).ok());
-        if let Some(fewer) = with
-            .filter(|with| *with < left && (driver.name != *table || batched.verb != Verb::Delete))
-        {
+        if let Some(fewer) = with.filter(|with| {
+            *with < left && (driver.name.as_str() != *table || batched.verb != Verb::Delete)
+        }) {
             left = fewer;
             advised.push(AdvisedIndex { table: table.clone(), create });
         } else {

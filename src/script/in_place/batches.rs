@@ -144,7 +144,7 @@ fn begin(
         with_constants(runner, step, &rehearsed.clauses.with)?
     };
     let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
-    let driver = batched.driver().map(|driver| driver.name.clone());
+    let driver = batched.driver().map(|driver| driver.name.to_string());
     // Each row of an own fill depends only on itself.
     let is_whole = runner.ledger.own_fill().is_none()
         && (needs_snapshot || batched.why_whole(runner.job.conn())?.is_some());

@@ -133,7 +133,7 @@ impl Cascade {
         let parents = format!(
             "(SELECT * FROM main.{} AS {} WHERE ({}\n) {}\n) AS old",
             ident(&clauses.table),
-            ident(clauses.alias.as_ref().unwrap_or(&clauses.table)),
+            ident(clauses.alias.as_deref().unwrap_or(&clauses.table)),
             filter.condition.as_deref().unwrap_or("1"),
             filter.order
         );
@@ -254,7 +254,7 @@ impl Dependents<'_> {
         let acts = |key: &&ForeignKey| {
             let action = if deletes { key.on_delete } else { key.on_update };
             action != Action::Check
-                && key.parent.eq_ignore_ascii_case(parent)
+                && key.parent == parent
                 && (deletes || key.columns.iter().any(|(_, to)| is_set(to)))
                 && self.is_unchanged(&key.child)
                 && (self.search == Search::Thorough || is_indexed(self.conn, key))
@@ -264,8 +264,7 @@ impl Dependents<'_> {
             let (table, alias) = (key.child.clone(), format!("level{depth}"));
             let from = format!("main.{} AS {alias}", ident(&table));
             let deletes = deletes && key.on_delete == Action::Cascade;
-            let is_tree =
-                deletes && self.search != Search::Quick && table.eq_ignore_ascii_case(parent);
+            let is_tree = deletes && self.search != Search::Quick && table == parent;
             let condition =
                 if is_tree { is_descendant(key, row, &alias) } else { key.refers(&alias, row) };
             let descends = deletes && depth + 1 < DEPTH_MAX;
@@ -278,7 +277,14 @@ impl Dependents<'_> {
                 deeper.from = format!("{from} CROSS JOIN {}", deeper.from);
                 deeper.condition = format!("{condition} AND {}", deeper.condition);
             }
-            branches.push(Branch { table, deletes, from, condition, alias, ..Branch::default() });
+            branches.push(Branch {
+                table: table.into(),
+                deletes,
+                from,
+                condition,
+                alias,
+                ..Branch::default()
+            });
             branches
         };
         self.keys.iter().filter(acts).flat_map(branches).collect()
@@ -292,7 +298,7 @@ impl Dependents<'_> {
             let Some(trigger) = CreateTrigger::parse(&sql) else { continue };
             let always_fires = trigger.event == Event::Delete
                 && trigger.when.is_none()
-                && trigger.table.eq_ignore_ascii_case(&clauses.table);
+                && trigger.table == clauses.table;
             for statement in trigger.writes().filter(|_| always_fires) {
                 branches.extend(self.by_statement(statement)?);
             }
@@ -306,7 +312,7 @@ impl Dependents<'_> {
             return Ok(None);
         };
         let branch = Branch {
-            table: table.clone(),
+            table: table.to_string(),
             deletes: matches!(body, Body::Delete(_)),
             from: format!("main.{}", ident(table)),
             condition: filter.condition.as_deref().unwrap_or("1").to_owned(),

@@ -67,8 +67,8 @@ pub(crate) fn check_locks(
         }
         for call in steps[at].statement.control_calls() {
             match call.control {
-                Control::AsCrr => fresh.push(call.table),
-                Control::AsTable => fresh.retain(|table| !table.eq_ignore_ascii_case(&call.table)),
+                Control::AsCrr => fresh.push(call.table.into()),
+                Control::AsTable => fresh.retain(|table| table != call.table),
                 _ => {}
             }
         }
@@ -290,7 +290,7 @@ fn call_implied(conn: &Connection, unit: &Unit<'_>, control: Control, table: &st
     // The extension derives its names from the spelling that it is given.
     let table = db::relation(conn, table)?.map_or_else(|| table.to_owned(), |[_, name, _]| name);
     let sql = format!("{control}({})", text(&table));
-    Ok(call(conn, unit, &ControlCall { control, table, sql })?)
+    Ok(call(conn, unit, &ControlCall { control, table: table.into(), sql })?)
 }
 
 fn call(conn: &Connection, unit: &Unit<'_>, call: &ControlCall) -> Result<(), DbError> {

@@ -48,7 +48,7 @@ fn updates(migration: &Migration) -> Vec<(usize, &Statement, &Clauses)> {
 
 /// The tables that following a file tracks.
 pub(crate) fn tables(migration: &Migration) -> Vec<String> {
-    updates(migration).into_iter().map(|(.., clauses)| clauses.table.clone()).collect()
+    updates(migration).into_iter().map(|(.., clauses)| clauses.table.to_string()).collect()
 }
 
 /// Refuses a file that cannot be followed.
@@ -74,9 +74,7 @@ pub(crate) fn check(migration: &Migration) -> Result<()> {
     for statement in &statements(migration)[*first..] {
         let changed =
             if let Action::Schema(ddl) = &statement.action { ddl.removes_from() } else { None };
-        if changed.is_some_and(|table| {
-            updates.iter().any(|(.., clauses)| clauses.table.eq_ignore_ascii_case(table))
-        }) {
+        if changed.is_some_and(|table| updates.iter().any(|(.., clauses)| clauses.table == table)) {
             return refuse(
                 statement,
                 "--follow cannot apply an UPDATE again after this has dropped or renamed what it uses; move this statement into a later file",
@@ -242,9 +240,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
             continue;
         };
         let is_same_table = |other: &&Step| {
-            other
-                .batched()
-                .is_some_and(|other| other.clauses.table.eq_ignore_ascii_case(&marks.table.name))
+            other.batched().is_some_and(|other| other.clauses.table == marks.table.name)
         };
         // A row takes the statements of its table in their order.
         let from =

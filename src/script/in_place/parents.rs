@@ -13,6 +13,7 @@ use crate::db::quote::{all, ident};
 use crate::db::replace::unique_keys;
 use crate::db::{DbError, Sql, Table};
 use crate::statement::key::values;
+use crate::text::name::SqlName;
 
 /// The foreign keys of a statement's table whose values it proposes, and whose parents it does not write itself.
 #[derive(Clone, Default)]
@@ -28,7 +29,7 @@ struct Lookup {
 
 /// Whether the parent's columns are unique. `SQLite` can enforce no other key.
 pub(super) fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
-    let is_named = |name: &String| key.columns.iter().any(|(_, to)| to.eq_ignore_ascii_case(name));
+    let is_named = |name: &String| key.columns.iter().any(|(_, to)| to == name);
     let unique =
         Table::read_to_index(conn, &key.parent).and_then(|table| unique_keys(conn, &table));
     unique.is_ok_and(|all| all.iter().any(|columns| columns.iter().all(is_named)))
@@ -44,16 +45,14 @@ impl Parents {
                 return None;
             }
 
-            let is_written =
-                batched.writes().any(|(name, _)| name.eq_ignore_ascii_case(&key.parent));
-            let place = |(child, _): &(String, String)| {
-                written.iter().position(|name| name.eq_ignore_ascii_case(child))
-            };
+            let is_written = batched.writes().any(|(name, _)| name == key.parent);
+            let place =
+                |(child, _): &(SqlName, SqlName)| written.iter().position(|name| name == child);
             let columns = key.columns.iter().map(place).collect::<Option<_>>()?;
             let equal = all(key.columns.iter().map(|(_, parent)| format!("{} = ?", ident(parent))));
             let sql = format!("SELECT 1 FROM main.{} WHERE {equal}", ident(&key.parent));
             (!is_written && conn.prepare_cached(&sql).is_ok()).then_some(Lookup {
-                parent: key.parent,
+                parent: key.parent.into(),
                 sql,
                 columns,
             })

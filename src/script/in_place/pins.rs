@@ -58,17 +58,14 @@ fn affects(step: &Step, delete: &Batched) -> bool {
     let named = match step.ddl() {
         Some(
             Ddl::Create { name, .. } | Ddl::Drop { name, .. } | Ddl::RenameTable { to: name, .. },
-        ) => Some(name.as_str()),
+        ) => Some(name),
         _ => None,
     };
     let changed = step.ddl().and_then(Ddl::removes_from);
     let effects = step.effects().into_iter();
     let mut writes = effects
         .flat_map(|effects| effects.direct.iter().chain(effects.triggers.values().flatten()));
-    named
-        .into_iter()
-        .chain(changed)
-        .any(|name| reads.keys().any(|read| read.eq_ignore_ascii_case(name)))
+    named.into_iter().chain(changed).any(|name| reads.keys().any(|read| read == name))
         || step.batched().is_some_and(|batched| batched.reached(&delete.other_reads).is_some())
         || writes.any(|(table, writes)| {
             reads.get(table).is_some_and(|columns| {
@@ -78,7 +75,7 @@ fn affects(step: &Step, delete: &Batched) -> bool {
             })
         })
         || step.batched().is_some_and(|batched| {
-            batched.moves_rows() && reads.contains_key(&batched.clauses.table)
+            batched.moves_rows() && reads.contains_key(batched.clauses.table.as_str())
         })
 }
 

@@ -25,6 +25,7 @@ use crate::runner::Runner;
 use crate::runner::replicated;
 use crate::statement::ledger::Ledger;
 use crate::text::index::CreateIndex;
+use crate::text::name::SqlName;
 
 /// The most statements for which an index waits.
 const STATEMENTS_MAX: usize = 256;
@@ -35,8 +36,8 @@ pub(crate) const ROW_FUNCTIONS: [&str; 5] =
 
 /// An index that is not unique, and so cannot make a write fail.
 struct Index {
-    name: String,
-    table: String,
+    name: SqlName,
+    table: SqlName,
     /// The indexed terms and the `WHERE` clause of the index.
     body: ParsedSql,
     first_column: Option<String>,
@@ -56,7 +57,7 @@ impl Index {
     }
 
     fn is_on(&self, table: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table)
+        self.table == table
     }
 
     fn has_any<'c>(&self, columns: impl IntoIterator<Item = &'c String>) -> bool {
@@ -68,7 +69,7 @@ impl Index {
         let Some(table) = batched.target.as_ref().filter(|table| self.is_on(&table.name)) else {
             return false;
         };
-        let names = table.columns.iter().map(|column| column.name.clone());
+        let names = table.columns.iter().map(|column| column.name.to_string());
         let indexed: Vec<String> = names.filter(|name| self.has_any([name])).collect();
         batched.verb == Verb::Insert
             || table.with_bases(&indexed).iter().any(|name| batched.query.sets.contains(name))
@@ -105,7 +106,7 @@ impl Index {
             && !reads.keys().any(|table| self.is_on(table))
             && !batched.looks_up_in_upsert()
             && !batched.may_replace()
-            && batched.writes().all(|(table, _)| table.eq_ignore_ascii_case(&batched.clauses.table))
+            && batched.writes().all(|(table, _)| table == batched.clauses.table)
     }
 
     /// How many of the `later` statements run before the index is built. `counts` says whether a statement writes
@@ -149,7 +150,7 @@ pub(crate) fn list_waiting(steps: &[Step], at: usize) -> Vec<String> {
         let index = Index::created_by(&steps[position])?;
         let mut done = steps[..=position].iter().map(|step| &step.statement).enumerate();
         let waits = position + index.delay(&steps[position + 1..], &|_, _| true) >= at;
-        (waits && !done.any(|done| ends_wait(position, done))).then_some(index.name)
+        (waits && !done.any(|done| ends_wait(position, done))).then(|| index.name.into())
     });
     waiting.collect()
 }
@@ -253,7 +254,7 @@ fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Resu
         return Ok(false);
     };
     let Ok(table) = Table::read_to_index(conn, &index.table) else { return Ok(true) };
-    let indexed = table.columns.iter().filter(|column| index.has_any([&column.name]));
+    let indexed = table.columns.iter().filter(|column| index.body.mentions(&[&column.name]));
     let indexed: Vec<&str> = indexed.map(|column| column.name.as_str()).collect();
     for name in effects.triggers.keys() {
         // The trigger may not exist yet, because an earlier statement has yet to create it.

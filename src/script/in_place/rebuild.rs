@@ -86,7 +86,9 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
     let mut left_behind = Table::read_to_index(runner.job.conn(), table)?.columns;
     left_behind.retain(|column| {
         !options.sql.drop_anyway
-            && copy.batched().is_some_and(|batched| !batched.own_reads.contains(&column.name))
+            && copy
+                .batched()
+                .is_some_and(|batched| !batched.own_reads.contains(column.name.as_str()))
     });
     let marks = runner.marks.clone();
     let budget = runner.drain_budget_of_switch();
@@ -102,10 +104,8 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
         })?;
         ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
         // The marks of the table stay valid if its rows keep their places.
-        let kept = ledger
-            .write_logs
-            .iter()
-            .position(|write_log| write_log.table.eq_ignore_ascii_case(table) && keeps_keys);
+        let kept =
+            ledger.write_logs.iter().position(|write_log| write_log.table == table && keeps_keys);
         let kept = kept.map(|at| ledger.write_logs.remove(at));
         switch(ledger)?;
         // The copy is in no undo log, even if the file has created the table that it replaces.

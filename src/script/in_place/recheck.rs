@@ -35,7 +35,7 @@ fn deciding<'m>(
     marks: &'m [RowStates],
 ) -> impl Iterator<Item = &'m RowStates> {
     marks.iter().filter(|marks| {
-        batched.verb == Verb::Delete && batched.other_reads.contains_key(&marks.table.name)
+        batched.verb == Verb::Delete && batched.other_reads.contains_key(marks.table.name.as_str())
     })
 }
 

@@ -24,9 +24,9 @@ pub(crate) fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
     // The running version of the application knows nothing of what the file has added.
     let is_new = |column: &str| {
         earlier.iter().any(|one| match &one.action {
-            Action::Schema(Ddl::Create { name, .. }) => name.eq_ignore_ascii_case(table),
+            Action::Schema(Ddl::Create { name, .. }) => name == table,
             Action::Schema(Ddl::AddColumn { table: to, column: added }) => {
-                to.eq_ignore_ascii_case(table) && added.eq_ignore_ascii_case(column)
+                to == table && added == column
             }
             _ => false,
         })
@@ -38,7 +38,8 @@ pub(crate) fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
     } else {
         let overwrites = matches!(&batched.clauses.body, Body::Insert { .. })
             && (batched.may_replace() || !step.sql.assignments().is_empty());
-        let reads_itself = batched.driver().is_some_and(|driver| driver.name == *table);
+        let reads_itself =
+            batched.driver().is_some_and(|driver| driver.name.as_str() == table.as_str());
         (overwrites && reads_itself && !is_new(""))
             .then(|| format!("the rows of {}", ident(table)))?
     };

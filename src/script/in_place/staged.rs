@@ -256,7 +256,7 @@ pub(super) fn stage(
             let table = driver.map_or_default(|driver| driver.name.clone());
             let row = LeftRow {
                 line: step.statement.line,
-                table,
+                table: table.into(),
                 key: shown(conn, driver, &key)?,
                 reason,
                 matches: None,

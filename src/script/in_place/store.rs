@@ -375,7 +375,7 @@ impl Batch<'_> {
                 )?
             {
                 let table = capture.shapes[event.shape].table.clone();
-                return Ok(Some(Verdict::Overwrites(table, event.former_key.clone())));
+                return Ok(Some(Verdict::Overwrites(table.into(), event.former_key.clone())));
             }
         }
         Ok(None)
@@ -444,7 +444,7 @@ pub(super) fn touches_marked(
     let Some(marks) = marked.iter().find(|marks| marks.table.name == shape.table) else {
         return Ok(false);
     };
-    let is_target = shape.table.eq_ignore_ascii_case(&batched.clauses.table);
+    let is_target = shape.table == batched.clauses.table;
     let is_own = is_target && batched.verb != Verb::Insert && Some(&event.former_key) == key;
     let mark = if is_own || shape.verb == Verb::Insert {
         None

@@ -175,7 +175,7 @@ pub(crate) fn list_left(
                     let Some(reason) = is_left(&mark) else { return Ok(()) };
                     let row = LeftRow {
                         line: step.statement.line,
-                        table: marks.table.name.clone(),
+                        table: marks.table.name.to_string(),
                         key: shown(conn, Some(&marks.table), key)?,
                         reason: reason.to_owned(),
                         matches: Some(*matches),

@@ -91,10 +91,8 @@ impl ChildScan {
         (steps, rows): (&[Step], u64),
         options: &RunOptions,
     ) -> Result<Removed, DbError> {
-        let (is_parent, each_one) = (
-            |table: &str| table.eq_ignore_ascii_case(&self.key.parent),
-            Removed { all: rows, by_one_row: 1 },
-        );
+        let (is_parent, each_one) =
+            (|table: &str| table == self.key.parent, Removed { all: rows, by_one_row: 1 });
         let deleting = steps[self.at].batched().filter(|batched| batched.verb == Verb::Delete);
         let Some(table) = deleting.map(|batched| &batched.clauses.table) else {
             return Ok(each_one);
@@ -234,8 +232,7 @@ fn adds_index(step: &Step, key: &ForeignKey) -> bool {
     let begins_with_key = || {
         let index = CreateIndex::parse(&step.sql);
         let first = index.as_ref().and_then(CreateIndex::first_column).unwrap_or_default();
-        key.columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(first))
+        key.columns.iter().any(|(column, _)| column == first)
     };
-    step.indexed_table().is_some_and(|table| table.eq_ignore_ascii_case(&key.child))
-        && begins_with_key()
+    step.indexed_table().is_some_and(|table| table == key.child) && begins_with_key()
 }

@@ -15,6 +15,7 @@ use crate::db::{DbError, Doing, Sql, Table};
 use crate::runner::conflicts::write_log::{WriteLog, label};
 use crate::runner::log::block::{Shape, read_rows};
 use crate::statement::key::Key;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "look for replaced rows";
 
@@ -37,7 +38,7 @@ impl<'t> Replaceable<'t> {
         };
         let is_changed = |name: &String| {
             // Notes name no generated column.
-            if table.stored_columns().any(|column| column.name.eq_ignore_ascii_case(name)) {
+            if table.stored_columns().any(|column| column.name == name) {
                 format!("instr(',' || changed, ',{},')", label(name))
             } else {
                 "verb = 'update'".to_owned()
@@ -76,8 +77,9 @@ impl<'t> Replaceable<'t> {
         let mut keys: Vec<&Key> =
             piece.proposals.rows[piece.next..end].iter().map(|row| &row.key).collect();
         keys.dedup();
-        let guards = vec![self.table.key[0].name.clone()];
-        let shape = Shape { table: String::new(), verb: Verb::Insert, columns: Vec::new(), guards };
+        let guards = vec![self.table.key[0].name.to_string()];
+        let shape =
+            Shape { table: SqlName::default(), verb: Verb::Insert, columns: Vec::new(), guards };
         let mut exists = vec![false; keys.len()];
         read_rows(conn, self.table, &shape, &keys, &mut |at, _| exists[at] = true).doing(WHAT)?;
         for (key, _) in keys.into_iter().zip(exists).filter(|(_, exists)| !exists) {

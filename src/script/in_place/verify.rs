@@ -200,7 +200,7 @@ impl Verifier<'_> {
                 .statements
                 .iter()
                 .flat_map(|statement| statement.effects.triggers.values())
-                .filter_map(|writes| writes.get(&shape.table));
+                .filter_map(|writes| writes.get(shape.table.as_str()));
             let may_be_replaced = is_missing && by_triggers.any(|writes| writes.inserts);
             if !may_be_replaced && !marks.was_written(conn, &entry.key, is_missing)? {
                 let suspect = Suspect {
@@ -208,7 +208,7 @@ impl Verifier<'_> {
                     is_deleted: shape.verb == Verb::Delete,
                     key: entry.key.clone(),
                 };
-                suspects.insert((shape.table.clone(), folded(&entry.key)), suspect);
+                suspects.insert((shape.table.to_string(), folded(&entry.key)), suspect);
             }
         }
         Ok(())
@@ -233,7 +233,7 @@ impl Verifier<'_> {
                             && shape.verb != Verb::Delete
                 };
                 for key in entry.keys() {
-                    let row = (shape.table.clone(), folded(key));
+                    let row = (shape.table.to_string(), folded(key));
                     if suspects.get(&row).is_some_and(is_outdated) {
                         suspects.remove(&row);
                     }

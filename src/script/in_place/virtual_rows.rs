@@ -139,8 +139,7 @@ impl<'s> Walk<'s> {
     fn searches(&self) -> bool {
         let condition = ParsedSql::new(self.condition);
         let tokens = condition.tokens();
-        let is_table =
-            |at: usize| tokens.name(at).eq_ignore_ascii_case(self.table) && !tokens.is(at + 1, ".");
+        let is_table = |at: usize| tokens.name(at) == self.table && !tokens.is(at + 1, ".");
         tokens.all().any(|at| tokens.is(at, "match") || is_table(at))
     }
 

@@ -133,7 +133,7 @@ pub(crate) fn check_searches(
         let helps = |earlier: &Step| {
             let deletes = earlier.batched().is_some_and(|batched| batched.verb == Verb::Delete);
             step.reads().keys().any(|table| {
-                earlier.indexed_table().is_some_and(|name| name.eq_ignore_ascii_case(table))
+                earlier.indexed_table().is_some_and(|name| name == table)
                     || earlier.changes(table) && (deletes || earlier.batched().is_none())
             })
         };
@@ -165,7 +165,7 @@ fn search_of(step: &Step) -> Option<String> {
         clauses.with,
         list(values),
         ident(&clauses.table),
-        ident(clauses.alias.as_ref().unwrap_or(&clauses.table)),
+        ident(clauses.alias.as_deref().unwrap_or(&clauses.table)),
         from.map_or_default(|from| format!(", {from}")),
         filter.condition.as_deref().unwrap_or("1")
     ))

@@ -37,8 +37,8 @@ pub(crate) fn check_drop(
         virtual_tables::check_unwritten(conn, migration, ledger, step)?;
     }
     let dropped = match step.ddl() {
-        Some(Ddl::DropColumn { table, column }) => Some((table.as_str(), Some(column))),
-        _ => step.dropped_table().map(|table| (table, None)),
+        Some(Ddl::DropColumn { table, column }) => Some((table.as_str(), Some(column.as_str()))),
+        _ => step.dropped_table().map(|table| (table.as_str(), None)),
     };
     match dropped.filter(|_| !options.sql.drop_anyway) {
         Some(dropped) => check_no_write_is_lost(conn, migration, ledger, step, dropped),
@@ -254,8 +254,7 @@ pub(crate) fn change_schema(
     created: Option<&str>,
     run: &dyn Fn(&Connection) -> rusqlite::Result<()>,
 ) -> Result<(), DbError> {
-    let created =
-        created.map(|name| Ddl::Create { kind: "table".to_owned(), name: name.to_owned() });
+    let created = created.map(|name| Ddl::Create { kind: "table".to_owned(), name: name.into() });
     let Some(ddl) = created.as_ref().or(step.ddl()) else { return Ok(()) };
     let mut inverse = match Inverse::of_constraint(conn, ddl, &step.sql)? {
         None => Inverse::of(conn, ddl)?,
@@ -272,9 +271,10 @@ pub(crate) fn change_schema(
     }
     strict::sparing_rows(conn, step, || run(conn).doing("change the schema"))?;
     inverse.map_or(Ok(()), |inverse| record(conn, ledger, step, &inverse))?;
-    let Some(at) = ddl.changed_table().and_then(|table| {
-        ledger.write_logs.iter().position(|write_log| write_log.table.eq_ignore_ascii_case(table))
-    }) else {
+    let Some(at) = ddl
+        .changed_table()
+        .and_then(|table| ledger.write_logs.iter().position(|write_log| write_log.table == table))
+    else {
         return Ok(());
     };
     match ddl {
@@ -294,7 +294,7 @@ pub(crate) fn check_no_write_is_lost(
     migration: &Migration,
     ledger: &Ledger,
     step: &Step,
-    (table, column): (&str, Option<&String>),
+    (table, column): (&str, Option<&str>),
 ) -> Result<()> {
     let all = RowStates::all(conn, ledger)?;
     let Some(marks) = RowStates::of(&all, table) else { return Ok(()) };

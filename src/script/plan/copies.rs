@@ -51,12 +51,14 @@ pub(super) fn charge_copies(
             (Some(batched), _) if batched.target.is_some() => {
                 written.extend(batched.writes().map(|(table, _)| table.clone()));
             }
-            (_, Some(Ddl::DropColumn { table, .. })) => written.push(table.clone()),
+            (_, Some(Ddl::DropColumn { table, .. })) => written.push(table.to_string()),
             (_, Some(Ddl::RenameTable { from, to })) => {
-                let renamed = copies.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case(from));
-                renamed.for_each(|(name, _)| name.clone_from(to));
+                let renamed = copies.iter_mut().filter(|(name, _)| name == from);
+                renamed.for_each(|(name, _)| *name = to.to_string());
             }
-            _ => written.extend(step.indexed_table().filter(|table| is_copied(&copies, table))),
+            _ => written.extend(
+                step.indexed_table().map(String::from).filter(|table| is_copied(&copies, table)),
+            ),
         }
         // SQLite rewrites each record to drop a column, and the trial has measured that on one thread.
         let computing = match step.ddl() {

@@ -79,7 +79,7 @@ impl Dependent {
     /// After the statement: lets the sampled rows stand for those that are left.
     pub fn rescale(&self, sample: &mut Sample, batched: &Batched) -> Result<(), DbError> {
         let name = &self.table.name;
-        if self.deletes && self.share > 0.0 && !name.eq_ignore_ascii_case(&batched.clauses.table) {
+        if self.deletes && self.share > 0.0 && name != batched.clauses.table {
             let left = scaled(self.rows_before, 1.0 - self.share);
             sample.set_scale(name, ratio(left, self.table.count_rows(&sample.conn)?));
         }

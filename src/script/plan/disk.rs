@@ -79,7 +79,7 @@ impl Footprint {
                 let built = built_indexes(conn, &table, &inherited)?;
                 (
                     sample.scale(&copy.name),
-                    Vec::from_iter(copy.kept.is_none().then_some(table.name)),
+                    Vec::from_iter(copy.kept.is_none().then(|| table.name.into())),
                     built,
                 )
             } else {

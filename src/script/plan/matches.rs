@@ -110,7 +110,7 @@ impl<'c> Live<'c> {
         let tokens = selection.tokens();
         let is_named = |column: &&String| {
             let mut quoted = tokens.all().filter(|at| tokens.word(*at).starts_with('"'));
-            quoted.any(|at| tokens.name(at).eq_ignore_ascii_case(column))
+            quoted.any(|at| tokens.name(at) == *column)
         };
         batched.reads().iter().all(|(name, columns)| {
             let [Ok(now), Ok(then)] =

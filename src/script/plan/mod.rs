@@ -328,7 +328,7 @@ fn warning(ledger: &mut Ledger, (steps, way): (&[Step], Way), step: &Step) -> Op
     let earlier = steps.iter().filter(|earlier| earlier.position < step.position);
     let mut read =
         earlier.filter_map(Step::batched).flat_map(|batched| batched.reads().into_keys());
-    read.any(|name| name.eq_ignore_ascii_case(table)).then(|| {
+    read.any(|name| name == table).then(|| {
         let message = format!(
             "this is not an online rebuild: the run stops here if the application writes rows of {} that were already read",
             ident(table)
@@ -354,7 +354,7 @@ fn describe(step: &Step) -> StatementPlan {
         .collect();
     if let Some(batched) = step.batched() {
         let mut cascades = effects.direct.clone();
-        cascades.retain(|table, _| !table.eq_ignore_ascii_case(&batched.clauses.table));
+        cascades.retain(|table, _| table != batched.clauses.table);
         planned.cascades.extend((!cascades.is_empty()).then(|| describe_writes(&cascades)));
     }
     planned

@@ -139,9 +139,10 @@ impl Sample {
             changed.extend(
                 by_triggers.filter(|_| extent != Extent::Quick).map(|(name, _)| name.clone()),
             );
-            changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
-            changed.extend(step.indexed_table());
-            changed.extend(step.statement.control_calls().into_iter().map(|call| call.table));
+            changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(ToString::to_string));
+            changed.extend(step.indexed_table().map(String::from));
+            changed
+                .extend(step.statement.control_calls().into_iter().map(|call| call.table.into()));
             changed.extend(step.sql.content_table());
             if step.sql.is_search_command() {
                 let definition = db::definition(source, "table", &step.sql.clauses().table)?;
@@ -149,7 +150,7 @@ impl Sample {
             }
             match &step.how {
                 How::Batched { batched, .. } => {
-                    changed.extend(batched.driver().map(|driver| driver.name.clone()));
+                    changed.extend(batched.driver().map(|driver| driver.name.to_string()));
                     looked_up.extend(batched.other_reads.keys().cloned());
                 }
                 How::Plain { reads, .. } => looked_up.extend(reads.keys().cloned()),

@@ -111,7 +111,7 @@ pub(super) fn try_step(
         planned.bytes_written_beside_writers = planned.bytes_written;
         footprint = Footprint::of_copy(cost.copy_bytes, cost.temporary_bytes);
     }
-    planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
+    planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.to_string());
     let Some(batched) = step.batched() else { return Ok((computing, footprint)) };
     if step.rebuild.is_some() && step.online_alter.is_none() {
         let grown = used_bytes(&sample.conn)?.saturating_sub(before);

@@ -88,7 +88,7 @@ pub(super) fn try_plain(
             sample.set_scale(to, sample.scale(from));
             None
         }
-        _ => step.indexed_table().or(step.dropped_table().map(str::to_owned)),
+        _ => step.indexed_table().or(step.dropped_table().cloned()),
     };
     let seconds = began.seconds();
     let widest = step.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
@@ -360,7 +360,7 @@ fn shown_rows(
         });
         if let Some(table) = batched.driver().filter(|_| batched.verb == Verb::Delete) {
             let sql = format!("SELECT * FROM {} WHERE {}", table.sql(), table.scan.is_at());
-            one.columns = table.columns.iter().map(|column| column.name.clone()).collect();
+            one.columns = table.columns.iter().map(|column| column.name.to_string()).collect();
             one.before = conn
                 .first("read a row", &sql, params_from_iter(row.key.position().0), db::cells)?
                 .unwrap_or_default();

@@ -152,7 +152,7 @@ impl Tried<'_> {
             survey.plan.narrowed_tables().into_iter().map(str::to_owned).collect();
         for copy in &survey.plan.copies {
             let names = if copy.kept.is_some() { &mut plan.kept_tables } else { &mut plan.copies };
-            names.push(copy.name.clone());
+            names.push(copy.name.to_string());
         }
         for fragility in survey.plan.list_fragilities(self.conn) {
             let Some(step) = self.steps.get(fragility.step.index()) else { continue };

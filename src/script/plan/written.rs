@@ -202,7 +202,7 @@ impl Layout {
         dependents: &[Dependent],
         is_sparse: bool,
     ) -> Result<Self, DbError> {
-        let is_target = |name: &str| name.eq_ignore_ascii_case(&batched.clauses.table);
+        let is_target = |name: &str| name == batched.clauses.table;
         let mut tables = Vec::new();
         let mut written = batched.effects.direct.clone();
         for (name, writes) in batched.writes() {
@@ -248,7 +248,7 @@ impl StoredTable {
         let count = rows.len().max(1) as f64;
         let bytes = size(conn, &table.name)?.0;
         let mut trees = vec![Tree {
-            name: table.name.clone(),
+            name: table.name.to_string(),
             bytes,
             is_changed: true,
             share: 1.0,
@@ -428,7 +428,7 @@ pub(super) fn by_clearing(
     let mut trees = Vec::new();
     for (name, ..) in survey.copied() {
         let mut dropped = steps.iter().filter_map(Step::dropped_table);
-        if !dropped.any(|table| table.eq_ignore_ascii_case(name)) {
+        if !dropped.any(|table| table == name) {
             trees.extend(crate::db::size::trees_of(conn, name)?);
         }
     }
@@ -560,9 +560,7 @@ impl Trial<'_> {
     /// The keys of the target's rows, in the order in which they were written.
     fn written_keys(&self) -> Vec<Key> {
         let of_target = |Block { shapes, entries, .. }: Block| {
-            let is_target = move |shape: usize| {
-                shapes[shape].table.eq_ignore_ascii_case(&self.batched.clauses.table)
-            };
+            let is_target = move |shape: usize| shapes[shape].table == self.batched.clauses.table;
             entries.into_iter().filter(move |entry| is_target(entry.shape)).map(|entry| entry.key)
         };
         self.blocks.iter().filter_map(|block| Block::decode(block)).flat_map(of_target).collect()

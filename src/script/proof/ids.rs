@@ -255,8 +255,8 @@ impl Judge<'_> {
 /// Whether a column is a declared foreign key to `parent`; or, without one, to its own table.
 fn refers(keys: &[ForeignKey], table: &str, column: &str, parent: Option<&str>) -> bool {
     keys.iter().any(|key| {
-        key.child.eq_ignore_ascii_case(table)
-            && key.parent.eq_ignore_ascii_case(parent.unwrap_or(table))
-            && matches!(&key.columns[..], [(own, _)] if own.eq_ignore_ascii_case(column))
+        key.child == table
+            && key.parent == parent.unwrap_or(table)
+            && matches!(&key.columns[..], [(own, _)] if own == column)
     })
 }

@@ -244,14 +244,14 @@ impl<'j> Judge<'j> {
             let columns = tokens.find(tokens.all(), "(").filter(|open| !tokens.is_subquery(*open));
             let mut names =
                 columns.into_iter().flat_map(|open| tokens.inside(open)).map(|at| tokens.name(at));
-            names.any(|name| db::ROWID.iter().any(|id| id.eq_ignore_ascii_case(&name)))
+            names.any(|name| db::ROWID.iter().any(|id| *id == name))
         };
         let searches = self.subjects.iter().filter(|one| matches!(one.stored, Stored::Search(_)));
         let begins_empty = |id: TableId| {
             let Some(name) = &self.usage.table(id).before else { return true };
             self.usage.writers(id).next().is_some_and(|(at, _)| {
                 let sql = &runner.file.steps[at].sql;
-                sql.clauses().table.eq_ignore_ascii_case(name)
+                sql.clauses().table == name
                     && (sql.clauses().body == Body::Delete(Filter::default())
                         || sql.is_command("delete-all"))
             })

@@ -249,7 +249,7 @@ impl<'p> Proof<'p> {
     ) -> Result<Self, Halt> {
         let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index'";
         let mut indexes: Vec<String> = live.all(WHAT, sql, [], |row| row.get(0))?;
-        indexes.extend(file.steps.iter().filter_map(Step::given_name));
+        indexes.extend(file.steps.iter().filter_map(Step::given_name).map(String::from));
 
         Self::prepare_with(live, file, candidate, watch, &|usage| {
             usage.indexes.extend(indexes.iter().map(|name| name.to_ascii_lowercase()));

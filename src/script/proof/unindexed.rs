@@ -87,7 +87,7 @@ impl BulkWrite {
             && !program.iter().any(|one| one.is_any(&["RowCell"]))
             && !(inserts && uses(own, &["Column"]));
         Ok((is_safe && is_bulk).then(|| Self {
-            table: own.name.clone(),
+            table: own.name.to_string(),
             inserts,
             spares_disk: false,
         }))

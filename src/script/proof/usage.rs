@@ -333,7 +333,7 @@ impl Usage {
             let arguments = tokens.find(tokens.all(), "(").unwrap_or(0)..tokens.all().end;
             let named =
                 arguments.filter(|at| is_view_of_index || tokens.is(at.wrapping_sub(1), "="));
-            names.extend(named.map(|at| tokens.name(at)));
+            names.extend(named.map(|at| tokens.name(at).into()));
         }
         for source in names.iter().filter_map(|name| catalog.named(Some(table.place.0), name)) {
             if source.name == source.table {

@@ -256,12 +256,12 @@ impl<'d> Down<'d> {
             let source = source.as_ref()?;
             if table.column(column).is_none() {
                 return match source.key_kind {
-                    db::KeyKind::Integer => Some(source.key[0].name.clone()),
+                    db::KeyKind::Integer => Some(source.key[0].name.to_string()),
                     db::KeyKind::Rowid => Some(source.scan.terms[0].sql.clone()),
                     db::KeyKind::WithoutRowid => None,
                 };
             }
-            let namesake = source.column(column).map(|one| one.name.clone());
+            let namesake = source.column(column).map(|one| one.name.to_string());
             let Some((new, now)) =
                 carrier.and_then(|at| Some((&self.new[at], self.new[at].successor.as_ref()?)))
             else {

@@ -67,7 +67,7 @@ impl Keeper {
             };
             let mut changes = steps.iter().filter(|step| step.is_effective).filter_map(Step::ddl);
             let successor = changes.try_fold(Successor::of(&table), Successor::after);
-            tables.push(OldTable { name: table.name, rows, successor, may_move_rows });
+            tables.push(OldTable { name: table.name.into(), rows, successor, may_move_rows });
         }
         let (mut header, mut read) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
         for step in steps {

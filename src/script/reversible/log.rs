@@ -97,8 +97,8 @@ impl Log {
 
     /// The stored columns of a table, and its rowid if it has no key.
     pub fn columns_of(table: &Table) -> Vec<String> {
-        let rowid = table.is_keyless().then(|| table.key[0].name.clone());
-        table.stored_columns().map(|column| column.name.clone()).chain(rowid).collect()
+        let rowid = table.is_keyless().then(|| table.key[0].name.to_string());
+        table.stored_columns().map(|column| column.name.to_string()).chain(rowid).collect()
     }
 
     pub fn position(&self, column: &str) -> Option<usize> {

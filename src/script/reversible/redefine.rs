@@ -98,14 +98,17 @@ fn same_indexes(down: &Down<'_>, table: &Table, source: &str) -> Result<Vec<Stri
     let is_former = |index: &Object| {
         let own = index.sql.as_deref().and_then(terms);
         down.target.iter().any(|one| {
-            (&one.kind, &one.name) == (&index.kind, &index.name)
+            (&one.kind, one.name.as_str()) == (&index.kind, index.name.as_str())
                 && is_same(&one.table, &table.name)
                 && own.is_some()
                 && terms(&one.sql) == own
         })
     };
     let indexes = Object::of_table(&down.left_schema, source)?.into_iter();
-    Ok(indexes.filter(|one| one.kind == "index" && is_former(one)).map(|one| one.name).collect())
+    Ok(indexes
+        .filter(|one| one.kind == "index" && is_former(one))
+        .map(|one| one.name.into())
+        .collect())
 }
 
 /// The tokens of an expression, with one spelling for keywords and for the columns of `table`.

@@ -128,7 +128,8 @@ impl Reference {
     fn terms(&self, down: &Down<'_>) -> Vec<String> {
         let parent = &down.old[self.parent];
         let term = |(own, theirs): &(usize, usize)| {
-            let key = parent.table.key.iter().find(|key| key.name == parent.columns[*theirs]);
+            let key =
+                parent.table.key.iter().find(|key| key.name.as_str() == parent.columns[*theirs]);
             let known = key
                 .map(|key| key.collation.as_str())
                 .filter(|name| ["NOCASE", "RTRIM"].contains(name));

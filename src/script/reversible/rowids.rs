@@ -85,7 +85,7 @@ pub(super) fn list_returned(
                 && (pairing.is_shifted() || !pairing.carries_rowids(down));
         let is_marked = if is_renumbered { table.is_keyless() } else { is_rebuilt(&table.name) };
         (table.key_kind == KeyKind::Rowid && is_marked).then(|| Returned {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             is_renumbered,
             rows: loss.rows.as_ref().map(|(name, _)| name.clone()).zip(loss.highest_rowid),
         })

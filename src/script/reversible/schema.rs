@@ -70,8 +70,8 @@ pub(super) fn with_tables(definitions: &[Definition]) -> Result<Connection, DbEr
 impl Successor {
     /// A table that no statement has changed yet.
     pub(super) fn of(table: &Table) -> Self {
-        let columns = table.columns.iter().map(|one| (one.name.clone(), one.name.clone()));
-        Self { table: table.name.clone(), columns: columns.collect() }
+        let columns = table.columns.iter().map(|one| (one.name.to_string(), one.name.to_string()));
+        Self { table: table.name.to_string(), columns: columns.collect() }
     }
 
     /// The names after `ddl`; `None` if that drops the table.
@@ -80,10 +80,10 @@ impl Successor {
             return Some(self);
         }
         match ddl {
-            Ddl::RenameTable { to, .. } => self.table.clone_from(to),
+            Ddl::RenameTable { to, .. } => self.table = to.to_string(),
             Ddl::RenameColumn { from, to, .. } => {
                 let renamed = self.columns.values_mut().filter(|name| is_same(name, from));
-                renamed.for_each(|name| name.clone_from(to));
+                renamed.for_each(|name| *name = to.to_string());
             }
             Ddl::DropColumn { column, .. } => self.columns.retain(|_, name| !is_same(name, column)),
             _ => return None,
@@ -129,7 +129,7 @@ impl OldTable {
     pub(super) fn heir_column(&self, heir: &Table, column: &str) -> Option<String> {
         let successor = self.successor.as_ref().filter(|one| is_same(&one.table, &heir.name));
         let is_taken = successor.and_then(|one| one.origin(column)).is_some();
-        let namesake = heir.column(column).filter(|_| !is_taken).map(|one| one.name.clone());
-        namesake.or_else(|| Some(heir.column(successor?.columns.get(column)?)?.name.clone()))
+        let namesake = heir.column(column).filter(|_| !is_taken).map(|one| one.name.to_string());
+        namesake.or_else(|| Some(heir.column(successor?.columns.get(column)?)?.name.to_string()))
     }
 }

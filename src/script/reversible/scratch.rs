@@ -114,7 +114,11 @@ impl<'s> Scratch<'s> {
 
     fn load(&self, live: &Connection, rows: u64) -> Result<(), DbError> {
         let limit = i64::try_from(rows).unwrap_or(-1);
-        for name in self.logs().map(|log| &log.table.name).chain(&self.down.unlogged) {
+        for name in self
+            .logs()
+            .map(|log| log.table.name.as_str())
+            .chain(self.down.unlogged.iter().map(String::as_str))
+        {
             let table = Table::read_to_index(live, name)?;
             self.copy_rows(&table, &format!("NOT INDEXED LIMIT {limit}"))?;
         }

@@ -97,7 +97,7 @@ impl Script {
         });
         let with_heir = |at: &usize| {
             let Pairing { table, heir, .. } = &down.old[*at];
-            (table.name.clone(), heir.map(|at| down.kept.logged[at].clone()))
+            (table.name.to_string(), heir.map(|at| down.kept.logged[at].clone()))
         };
         let rebuilt = writer.changed.iter().map(with_heir).collect();
         Ok(Self { sql, rebuilt, redefined: writer.redefined() })
@@ -118,7 +118,7 @@ struct Writer<'w> {
 impl Writer<'_> {
     fn is_changed(&self, at: usize) -> bool {
         let Pairing { table: Table { name, .. }, source, .. } = &self.down.old[at];
-        source.as_ref().is_none_or(|source| source.name != *name)
+        source.as_ref().is_none_or(|source| source.name.as_str() != name.as_str())
             || find_table(&self.left, name) != find_table(&self.down.target, name)
             || !self.losses[at].is_empty()
     }
@@ -170,7 +170,7 @@ impl Writer<'_> {
         let aside = |at: usize| down.names.work(&format!("down{at}"));
         let moved: BTreeMap<usize, &str> = self
             .sources()
-            .filter(|(at, name)| !is_kept(at) || *name != down.old[*at].table.name)
+            .filter(|(at, name)| !is_kept(at) || *name != down.old[*at].table.name.as_str())
             .collect();
         let rename = |from: String, to: String| format!("ALTER TABLE {from} RENAME TO {to}");
         let mut sql: Vec<String> =
@@ -195,8 +195,9 @@ impl Writer<'_> {
 
     /// The former definitions of the tables and indexes that keep their b-trees, and have another text.
     fn redefined(&self) -> Vec<Definition> {
-        let tables = self.kept.tables.iter().map(|at| ("table", &self.down.old[*at].table.name));
-        let all = tables.chain(self.kept.indexes.iter().map(|name| ("index", name)));
+        let tables =
+            self.kept.tables.iter().map(|at| ("table", self.down.old[*at].table.name.as_str()));
+        let all = tables.chain(self.kept.indexes.iter().map(|name| ("index", name.as_str())));
         all.filter_map(|(kind, name)| self.down.target.iter().find(|one| one.is(kind, name)))
             .filter(|one| !self.left.contains(one) || !self.is_settled(&one.table))
             .cloned()

@@ -61,7 +61,8 @@ pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>)
 pub(super) fn read(runner: &mut Runner<'_, '_>, names: Names, logs: &[&Log]) -> Result<Sums> {
     Reading::new(runner).long_snapshot(runner, |conn| {
         let has_rowids = !was_renumbered(conn, names)?;
-        let read = |log: &&Log| Ok((log.table.name.clone(), read_table(conn, log, has_rowids)?));
+        let read =
+            |log: &&Log| Ok((log.table.name.to_string(), read_table(conn, log, has_rowids)?));
         logs.iter().map(read).collect()
     })
 }
@@ -177,7 +178,8 @@ pub(super) fn describe_write(
     columns: &[usize],
     [earlier, later]: [&Sums; 2],
 ) -> Option<String> {
-    let (earlier, later) = earlier.get(&log.table.name).zip(later.get(&log.table.name))?;
+    let (earlier, later) =
+        earlier.get(log.table.name.as_str()).zip(later.get(log.table.name.as_str()))?;
     let written: Vec<usize> =
         columns.iter().copied().filter(|column| earlier.differs_in(later, *column)).collect();
     let (first, table) = (*written.first()?, log.table.sql());

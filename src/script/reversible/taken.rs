@@ -55,7 +55,7 @@ type Term = (String, String);
 fn unique_keys(down: &Down<'_>, pairing: &Pairing<'_>) -> Result<Vec<Vec<Term>>, DbError> {
     let (conn, table, mut keys) = (&down.former_schema, &pairing.table, Vec::new());
     if table.key_kind == db::KeyKind::Integer {
-        keys.push(vec![(table.key[0].name.clone(), "BINARY".to_owned())]);
+        keys.push(vec![(table.key[0].name.to_string(), "BINARY".to_owned())]);
     }
     let indexes = "SELECT name FROM pragma_index_list(?1) WHERE \"unique\" AND NOT partial";
     for index in conn.all(WHAT, indexes, [&table.name], |row| row.get::<_, String>(0))? {

@@ -57,7 +57,7 @@ impl Untouched {
 
         let key = pairing.key();
         let has_key = |table: &Table, name: &dyn Fn(usize) -> Option<String>| {
-            let own = table.key.iter().map(|key| Some(key.name.clone()));
+            let own = table.key.iter().map(|key| Some(key.name.to_string()));
             old.key_kind == table.key_kind && own.eq(key.iter().map(|at| name(*at)))
         };
         let has_same_key = if old.is_keyless() {
@@ -91,14 +91,14 @@ fn copies_twice(file: &Migration) -> bool {
             (Action::Schema(Ddl::RenameTable { from, to }), _)
                 if filled.iter().any(|name| is_same(name, from)) =>
             {
-                filled.push(to.clone());
+                filled.push(to.to_string());
             }
             (Action::Rows, Body::Insert { select, .. }) => {
                 let names: Vec<&str> = filled.iter().map(String::as_str).collect();
                 if ParsedSql::new(format!("{} {select}", clauses.with)).mentions(&names) {
                     return true;
                 }
-                filled.push(clauses.table.clone());
+                filled.push(clauses.table.to_string());
             }
             _ => {}
         }

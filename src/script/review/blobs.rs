@@ -8,6 +8,7 @@ use crate::db::quote::ident;
 use crate::db::{Column, DbError, Table};
 use crate::job::report::planned::Warning;
 use crate::migration::script::Ddl;
+use crate::text::name::SqlName;
 use crate::warning::Concern;
 use crate::way::Decision;
 
@@ -21,7 +22,7 @@ pub(crate) fn warn_of_blob_handles(
     steps: &[Step],
     decision: &Decision,
 ) -> Result<Vec<Warning>, DbError> {
-    let copied_by = |step| Some((step, copied_table(step)?));
+    let copied_by = |step| Some((step, copied_table(step)?.as_str()));
     let mut copied: Vec<(&Step, &str)> = steps.iter().filter_map(copied_by).collect();
     if let Decision::CutOver { survey, .. } = decision {
         for (at, name) in list_copied(survey) {
@@ -51,9 +52,9 @@ pub(crate) fn warn_of_blob_handles(
 }
 
 /// The table that `step` copies as a part of a rebuild, or as an online alter.
-fn copied_table(step: &Step) -> Option<&str> {
+fn copied_table(step: &Step) -> Option<&SqlName> {
     match &step.rebuild {
-        Some(part) => part.copies.then_some(part.table.as_str()),
+        Some(part) => part.copies.then_some(&part.table),
         None => step.online_alter.as_ref().and(step.ddl()).and_then(Ddl::changed_table),
     }
 }

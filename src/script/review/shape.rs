@@ -8,6 +8,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
+use crate::text::name::SqlName;
 use crate::text::table::CreateTable;
 use crate::text::tokens::Tokens;
 
@@ -16,7 +17,7 @@ const WHAT: &str = "read the schema";
 /// A table or a view.
 #[derive(Debug)]
 pub(super) struct Shape {
-    pub name: String,
+    pub name: SqlName,
     pub is_view: bool,
     pub columns: Vec<Column>,
     pub indexes: Vec<Index>,
@@ -28,7 +29,7 @@ pub(super) struct Shape {
 
 #[derive(Debug)]
 pub(super) struct Column {
-    pub name: String,
+    pub name: SqlName,
     pub is_not_null: bool,
     /// Whether an `INSERT` that omits it fails.
     pub is_required: bool,
@@ -73,11 +74,19 @@ impl Shape {
         let triggers = Objects::triggers(conn).on_table(&name).names()?;
         let (is_view, checks) = (kind == "view", checks(&definition));
         let foreign_keys = foreign_keys(conn, ("t.name", &name))?;
-        Ok(Some(Self { name, is_view, columns, indexes, triggers, foreign_keys, checks }))
+        Ok(Some(Self {
+            name: name.into(),
+            is_view,
+            columns,
+            indexes,
+            triggers,
+            foreign_keys,
+            checks,
+        }))
     }
 
     pub fn column(&self, name: &str) -> Option<&Column> {
-        self.columns.iter().find(|column| column.name.eq_ignore_ascii_case(name))
+        self.columns.iter().find(|column| column.name == name)
     }
 }
 
@@ -128,7 +137,7 @@ fn checks(definition: &str) -> Vec<Vec<String>> {
 pub(super) fn dependents(conn: &Connection) -> Result<BTreeMap<String, Option<String>>, DbError> {
     let code = Objects::of(conn).kinds(&["view", "trigger"]).all()?;
     let owners: std::collections::BTreeSet<_> =
-        code.into_iter().map(|object| (object.kind == "view", object.table)).collect();
+        code.into_iter().map(|object| (object.kind == "view", object.table.to_string())).collect();
     let mut found = BTreeMap::new();
     db::fire_triggers(conn, true)?;
     for (is_view, name) in owners {

@@ -7,6 +7,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::migration::script::{Action, Ddl};
 use crate::text::clauses::{Body, RowByRow, selects};
+use crate::text::name::SqlName;
 use crate::text::tokens::Tokens;
 use crate::warning::Concern;
 
@@ -27,7 +28,7 @@ const OR_PREPARE: &str = ", or use --prepare and switch while no version runs";
 pub(super) struct Change<'s> {
     before: &'s Shape,
     /// Its name, the names that it gets, and those of the tables that get its name.
-    names: Vec<String>,
+    names: Vec<SqlName>,
     steps: Vec<&'s Step>,
     all: &'s [Step],
     /// Whether the file accepts `--prepare`.
@@ -39,14 +40,14 @@ fn same(a: &str, b: &str) -> bool {
 }
 
 /// The table or view whose definition `step` creates, changes or drops.
-pub(super) fn subject(step: &Step) -> Option<String> {
+pub(super) fn subject(step: &Step) -> Option<SqlName> {
     match step.schema_change().filter(|_| step.is_effective)? {
         Ddl::Create { kind, name } | Ddl::Drop { kind, name }
             if kind == "table" || kind == "view" =>
         {
             Some(name)
         }
-        ddl => ddl.changed_table().map(str::to_owned).or_else(|| step.indexed_table()),
+        ddl => ddl.changed_table().cloned().or_else(|| step.indexed_table()),
     }
 }
 
@@ -55,14 +56,12 @@ impl<'s> Change<'s> {
         let mut names = vec![before.name.clone()];
         for ddl in all.iter().filter_map(Step::ddl) {
             match ddl {
-                Ddl::RenameTable { from, to } if same(from, &before.name) => names.push(to.clone()),
-                Ddl::RenameTable { from, to } if same(to, &before.name) => names.push(from.clone()),
+                Ddl::RenameTable { from, to } if from == before.name => names.push(to.clone()),
+                Ddl::RenameTable { from, to } if to == before.name => names.push(from.clone()),
                 _ => {}
             }
         }
-        let is_about = |step: &&Step| {
-            subject(step).is_some_and(|name| names.iter().any(|own| same(own, &name)))
-        };
+        let is_about = |step: &&Step| subject(step).is_some_and(|name| names.contains(&name));
         Self { before, steps: all.iter().filter(is_about).collect(), names, all, can_prepare }
     }
 
@@ -222,9 +221,7 @@ impl<'s> Change<'s> {
                 ));
             }
         }
-        for new in
-            after.foreign_keys.iter().filter(|new| new.columns.iter().all(|(name, _)| is_old(name)))
-        {
+        for new in after.foreign_keys.iter().filter(|new| new.child_columns().iter().all(is_old)) {
             if !self
                 .before
                 .foreign_keys
@@ -317,12 +314,11 @@ impl<'s> Change<'s> {
     ) -> Vec<Finding<'s>> {
         let Some(step) = self.replacement() else { return Vec::new() };
         let (table, mut found) = (ident(&self.before.name), Vec::new());
-        let was_child = |key: &ForeignKey| before.iter().any(|old| same(&old.child, &key.child));
+        let was_child = |key: &ForeignKey| before.iter().any(|old| old.child == key.child);
         for name in &self.names[1..] {
-            for key in children(name).iter().filter(|key| was_child(key) && !same(&key.child, name))
-            {
-                followers.push((key.child.clone(), name.clone()));
-                let renames = |ddl: &Ddl| matches!(ddl, Ddl::RenameTable { to, .. } if to == name);
+            for key in children(name).iter().filter(|key| was_child(key) && key.child != name) {
+                followers.push((key.child.to_string(), name.to_string()));
+                let renames = |ddl: &Ddl| matches!(ddl, Ddl::RenameTable { to, .. } if to.as_str() == name.as_str());
                 found.push((
                     self.find(renames).unwrap_or(step),
                     Concern::LostChildren,
@@ -332,7 +328,7 @@ impl<'s> Change<'s> {
             }
         }
         for key in children(&self.before.name).iter().filter(|key| was_child(key)) {
-            let old = before.iter().find(|old| same(&old.child, &key.child)).unwrap_or(key);
+            let old = before.iter().find(|old| old.child == key.child).unwrap_or(key);
             if !self.copies_every_key(old) {
                 found.push((
                     step,
@@ -349,11 +345,11 @@ impl<'s> Change<'s> {
     fn copies_every_key(&self, key: &ForeignKey) -> bool {
         let mut complete = self.names.clone();
         for (source, target) in self.all.iter().filter_map(|step| find_whole_copy(step, key)) {
-            if complete.iter().any(|name| same(name, &source)) {
-                if self.names.iter().any(|name| same(name, target)) {
+            if complete.iter().any(|name| name == source) {
+                if self.names.iter().any(|name| name == target) {
                     return true;
                 }
-                complete.push(target.to_owned());
+                complete.push(target.into());
             }
         }
         false

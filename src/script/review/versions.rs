@@ -5,6 +5,7 @@ use super::shape::Shape;
 use super::table::{Change, Finding};
 use crate::analyse::rehearse::Step;
 use crate::migration::script::Ddl;
+use crate::text::name::SqlName;
 
 /// A table as it was when step number `end` dropped or renamed it.
 pub(super) struct Version {
@@ -28,8 +29,7 @@ pub(super) fn differences<'s>(
     versions: &[Version],
     after: &Shape,
 ) -> Vec<Finding<'s>> {
-    let own: Vec<&Version> =
-        versions.iter().filter(|one| one.shape.name.eq_ignore_ascii_case(&after.name)).collect();
+    let own: Vec<&Version> = versions.iter().filter(|one| one.shape.name == after.name).collect();
     let mut found = change.differences(after);
     let earlier: Vec<_> = own.iter().map(|one| change.differences(&one.shape)).collect();
     for (step, _, message, _) in &mut found {
@@ -48,11 +48,11 @@ pub(super) fn differences<'s>(
 
 /// The statement that has created the table which has this `name` after `steps`.
 fn creator<'s>(steps: &'s [Step], name: &str) -> Option<&'s Step> {
-    let mut name = name.to_owned();
+    let mut name = SqlName::from(name);
     for step in steps.iter().rev().filter(|step| step.is_effective) {
         match step.schema_change() {
-            Some(Ddl::RenameTable { from, to }) if to.eq_ignore_ascii_case(&name) => name = from,
-            Some(Ddl::Create { name: new, .. }) if new.eq_ignore_ascii_case(&name) => {
+            Some(Ddl::RenameTable { from, to }) if to == name => name = from,
+            Some(Ddl::Create { name: new, .. }) if new == name => {
                 return Some(step);
             }
             _ => {}

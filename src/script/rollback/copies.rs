@@ -74,7 +74,7 @@ fn list_independent(conn: &Connection, file: &[Statement]) -> Result<HashSet<Str
     let mut indirect = Objects::of(conn).kinds(&["view"]).names()?;
     indirect.extend(writes.clone().map(target));
     indirect.extend(file.iter().filter_map(|one| match &one.action {
-        Action::Schema(Ddl::Create { name, .. }) => Some(name.clone()),
+        Action::Schema(Ddl::Create { name, .. }) => Some(name.to_string()),
         _ => None,
     }));
     let indirect: Vec<&str> = indirect.iter().map(String::as_str).collect();
@@ -104,8 +104,8 @@ impl Copies {
     pub fn add<'v>(
         &mut self,
         shape: &Shape,
-        key: &[&String],
-        cells: impl Iterator<Item = (&'v String, ValueRef<'v>)>,
+        key: &[&str],
+        cells: impl Iterator<Item = (&'v str, ValueRef<'v>)>,
     ) {
         let (columns, hashes): (Vec<String>, Vec<u64>) =
             cells.map(|(name, value)| (name.to_ascii_lowercase(), hash(value))).unzip();
@@ -113,17 +113,25 @@ impl Copies {
         let has_own_copies =
             shape.verb != Verb::Update || !self.independent.contains(&table.to_ascii_lowercase());
         let is_alike = |lost: &&mut Lost| {
-            lost.table == *table && lost.columns == columns && lost.has_own_copies == has_own_copies
+            lost.table == table.as_str()
+                && lost.columns == columns
+                && lost.has_own_copies == has_own_copies
         };
         match self.lost.iter_mut().find(is_alike) {
             Some(lost) => lost.cells.extend(hashes),
             None if columns.is_empty() => {}
             None => {
                 let number =
-                    |name: &&String| columns.iter().position(|one| one.eq_ignore_ascii_case(name));
+                    |name: &&str| columns.iter().position(|one| one.eq_ignore_ascii_case(name));
                 let key = key.iter().filter_map(number).collect();
                 let table = table.clone();
-                self.lost.push(Lost { table, has_own_copies, columns, key, cells: hashes });
+                self.lost.push(Lost {
+                    table: table.into(),
+                    has_own_copies,
+                    columns,
+                    key,
+                    cells: hashes,
+                });
             }
         }
     }
@@ -138,7 +146,7 @@ impl Copies {
         let new = self.lost[probes.len()..].iter().map(|lost| lost.probes(&shape.guards));
         probes.extend(new);
         let all = self.lost.iter().zip(probes);
-        all.filter(|(lost, _)| lost.has_own_copies || lost.table != shape.table).find_map(
+        all.filter(|(lost, _)| lost.has_own_copies || lost.table != shape.table.as_str()).find_map(
             |(lost, probes)| {
                 probes
                     .iter_mut()

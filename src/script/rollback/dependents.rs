@@ -50,7 +50,7 @@ pub(super) fn find(
 /// Whether entries of the shape `later` may have changed what those of `earlier` have left or will restore.
 fn overwrites(later: &Shape, earlier: &Shape) -> bool {
     let shares_column = || later.columns.iter().any(|name| earlier.has_column(name));
-    later.table.eq_ignore_ascii_case(&earlier.table)
+    later.table == earlier.table
         && later.verb != Verb::Insert
         && (earlier.verb != Verb::Update || shares_column())
 }

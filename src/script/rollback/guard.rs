@@ -24,13 +24,11 @@ pub(super) const DEPENDED_ON: &str = "a trigger would delete or unlink rows of";
 /// Creates the temporary triggers that guard the undoing of `block`. Returns whether there are any.
 pub(super) fn install(conn: &Connection, block: &Block) -> Result<bool, DbError> {
     let has = |verb: Verb, table: &str| {
-        block
-            .used_shapes()
-            .any(|shape| shape.verb == verb && shape.table.eq_ignore_ascii_case(table))
+        block.used_shapes().any(|shape| shape.verb == verb && shape.table == table)
     };
     let inserts = block.used_shapes().filter(|shape| shape.verb == Verb::Insert);
     let mut count = 0;
-    for inserted in inserts.map(|shape| &shape.table).collect::<BTreeSet<_>>() {
+    for inserted in inserts.map(|shape| shape.table.as_str()).collect::<BTreeSet<_>>() {
         for Loss { trigger, table, event } in find_losses(conn, inserted)? {
             let is_ordinary = db::relation(conn, &table)?.is_some_and(|[kind, ..]| kind == "table");
             if !is_ordinary || has(Verb::Insert, &table) || is_filled_by_triggers(conn, &table)? {
@@ -71,7 +69,7 @@ struct Loss {
 fn find_losses(conn: &Connection, inserted: &str) -> Result<Vec<Loss>, DbError> {
     let triggers = application_triggers(conn)?;
     let fires = |one: &Trigger| {
-        one.table.eq_ignore_ascii_case(inserted)
+        one.table == inserted
             && CreateTrigger::parse(&one.sql).is_none_or(|form| form.event == Event::Delete)
     };
     // Asking SQLite makes it compile all cached statements again.
@@ -84,7 +82,7 @@ fn find_losses(conn: &Connection, inserted: &str) -> Result<Vec<Loss>, DbError> 
 
     let mut losses = Vec::new();
     for trigger in &triggers {
-        for (table, writes) in on_delete.get(&trigger.name).into_iter().flatten() {
+        for (table, writes) in on_delete.get(trigger.name.as_str()).into_iter().flatten() {
             let is_summary = |column: &String| {
                 let mut earlier = on_insert.values().filter_map(|writes| writes.get(table));
                 earlier.any(|writes| writes.updates.contains(column))
@@ -99,7 +97,11 @@ fn find_losses(conn: &Connection, inserted: &str) -> Result<Vec<Loss>, DbError> 
             });
             let deleted = writes.deletes.then(|| format!("BEFORE DELETE ON main.{name}"));
             for event in nulled.chain(deleted) {
-                losses.push(Loss { trigger: trigger.name.clone(), table: table.clone(), event });
+                losses.push(Loss {
+                    trigger: trigger.name.to_string(),
+                    table: table.clone(),
+                    event,
+                });
             }
         }
     }

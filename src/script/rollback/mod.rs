@@ -129,7 +129,7 @@ fn list_needs(inverses: &[(i64, Inverse)]) -> Needs {
         Inverse::DropColumn { table, .. } => Some(table.clone()),
         _ => inverse.rename().map(|rename| rename.table.unwrap_or(rename.from)),
     });
-    tables.map(|table| (Need::Remove, table)).collect()
+    tables.map(|table| (Need::Remove, table.into())).collect()
 }
 
 /// Ends the purges that are in the way of these needs.

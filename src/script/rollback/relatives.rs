@@ -68,7 +68,7 @@ impl Lookup {
             return Ok(Vec::new());
         }
         let restores = |reference: &&ForeignKey| {
-            reference.child == shape.table
+            reference.child.as_str() == shape.table.as_str()
                 && reference.columns.iter().all(|(child, _)| shape.has_column(child))
         };
         let parents = references.iter().filter(restores).map(Some);
@@ -83,9 +83,9 @@ impl Lookup {
             let has_unique_id = reference.is_some_and(|reference| refers_to_id(reference, &table))
                 && !reuses_ids(conn, &table)?;
             let columns: Vec<String> = if has_unique_id {
-                referenced.map(|(_, parent)| parent.clone()).collect()
+                referenced.map(|(_, parent)| parent.to_string()).collect()
             } else {
-                table.stored_columns().map(|column| column.name.clone()).collect()
+                table.stored_columns().map(|column| column.name.to_string()).collect()
             };
             let cells = RowQuery::new(&table, &columns);
             lookups.push(Self { table, reference: reference.cloned(), cells });
@@ -118,7 +118,7 @@ impl Lookup {
 
 fn refers_to_id(reference: &ForeignKey, parent: &Table) -> bool {
     parent.key_kind == KeyKind::Integer
-        && matches!(&reference.columns[..], [(_, name)] if name.eq_ignore_ascii_case(&parent.key[0].name))
+        && matches!(&reference.columns[..], [(_, name)] if name == parent.key[0].name)
 }
 
 impl Relatives {
@@ -166,7 +166,7 @@ impl Relatives {
         lookup: &Lookup,
         (block, number): (&Block, usize),
     ) -> Result<(), DbError> {
-        let relatives = self.0.entry(lookup.table.name.clone()).or_default();
+        let relatives = self.0.entry(lookup.table.name.to_string()).or_default();
         let referenced = lookup.reference.iter().flat_map(|reference| &reference.columns);
         relatives.referenced.extend(referenced.map(|(_, parent)| label(parent)));
         for entry in block.entries.iter().filter(|entry| entry.shape == number) {
@@ -214,7 +214,7 @@ fn list_tables(conn: &Connection, ledger: &Ledger) -> Result<BTreeSet<String>, D
     let mut names = BTreeSet::new();
     for shape in ledger.logged_shapes(conn)? {
         let lookups = Lookup::all(conn, &mut tables, &references, &shape)?;
-        names.extend(lookups.into_iter().map(|lookup| lookup.table.name));
+        names.extend(lookups.into_iter().map(|lookup| lookup.table.name.into()));
     }
     Ok(names)
 }

@@ -38,7 +38,8 @@ impl Columns {
 
     fn list_statements(&self) -> Vec<(Ddl, String)> {
         let drop_column = |name: &String| {
-            let ddl = Ddl::DropColumn { table: self.table.clone(), column: name.clone() };
+            let ddl =
+                Ddl::DropColumn { table: self.table.clone().into(), column: name.clone().into() };
             (ddl, format!("ALTER TABLE {} DROP COLUMN {}", ident(&self.table), ident(name)))
         };
         self.names.iter().map(drop_column).collect()

@@ -183,15 +183,15 @@ impl Restorer {
 
     /// Whether a shape updates a column that a foreign key refers to.
     pub fn changes_parent_key(&self, shape: &Shape) -> bool {
-        let mut keys =
-            self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&shape.table));
+        let mut keys = self.foreign_keys.iter().filter(|key| key.parent == shape.table);
         shape.verb == Verb::Update
             && keys.any(|key| key.columns.iter().any(|(_, parent)| shape.has_column(parent)))
     }
 
     /// Whether a shape has old values of a foreign key.
     pub fn writes_reference(&self, shape: &Shape) -> bool {
-        let mut keys = self.foreign_keys.iter().filter(|key| key.child == shape.table);
+        let mut keys =
+            self.foreign_keys.iter().filter(|key| key.child.as_str() == shape.table.as_str());
         keys.any(|key| key.columns.iter().any(|(child, _)| shape.has_column(child)))
     }
 
@@ -352,7 +352,7 @@ impl Restorer {
         has_moved: bool,
     ) -> Result<(), DbError> {
         let (&Key::Integer(former), KeyKind::Rowid) = (key, table.key_kind) else { return Ok(()) };
-        let (name, new) = (&table.name, conn.last_insert_rowid());
+        let (name, new) = (table.name.as_str(), conn.last_insert_rowid());
         // A note about a later row with that rowid no longer holds.
         let outdates_note =
             self.has_notes(conn, ledger)? && ledger.find_moved(conn, name, key)?.is_some();
@@ -360,7 +360,7 @@ impl Restorer {
             return Ok(());
         }
         if !self.readers.contains_key(name) {
-            self.readers.insert(name.clone(), ledger.list_readers(conn, name)?);
+            self.readers.insert(name.to_owned(), ledger.list_readers(conn, name)?);
         }
         self.has_notes = Some(true);
         if is_vacant(table, key) {
@@ -383,8 +383,8 @@ impl Restorer {
     ) -> Result<LeftRow, DbError> {
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
         let table = self.tables.fitting(conn, shape)?;
-        let key_names: Vec<&String> =
-            table.iter().flat_map(|table| &table.key).map(|key| &key.name).collect();
+        let key_names: Vec<&str> =
+            table.iter().flat_map(|table| &table.key).map(|key| key.name.as_str()).collect();
         let is_deleted = shape.verb == Verb::Delete;
         let (mut place, mut declared) = (entry.key.clone(), None);
         if let Some(statements) = self.statements_for(conn, shape)? {
@@ -413,7 +413,8 @@ impl Restorer {
                 .zip(key.iter().flat_map(|key| &key.0).map(|value| value.as_ref()));
             // The application has overruled the values of a replaced row, like those of an updated one.
             if stay != Stay::Replaced {
-                let cells = key_cells.chain(shape.columns.iter().zip(values(old)));
+                let cells =
+                    key_cells.chain(shape.columns.iter().map(String::as_str).zip(values(old)));
                 self.copies.add(shape, &key_names, cells);
             }
             self.add_note(conn, ledger, Note::DoubtfulKey, &about_row(shape, &entry.key), "")?;
@@ -421,7 +422,7 @@ impl Restorer {
         let mut lost = if is_deleted { self.list_keys(block, entry) } else { Vec::new() };
         // The rows of a table that refers to itself may wait for each other's keys, and are then restored together.
         let is_own = |key: &ForeignKey| {
-            key.child == shape.table && key.parent.eq_ignore_ascii_case(&shape.table)
+            key.child.as_str() == shape.table.as_str() && key.parent == shape.table
         };
         let moves_keys = self.changes_parent_key(shape) && !self.foreign_keys.iter().any(is_own);
         if moves_keys && let Some(statements) = self.statements_for(conn, shape)? {
@@ -433,7 +434,7 @@ impl Restorer {
         }
         let mut row = LeftRow {
             line: 0,
-            table: shape.table.clone(),
+            table: shape.table.to_string(),
             key,
             reason: String::new(),
             matches: Some(true),
@@ -492,7 +493,8 @@ impl Restorer {
         shape: &Shape,
         old: &[u8],
     ) -> Result<bool, DbError> {
-        for key in self.foreign_keys.iter().filter(|key| key.child == shape.table) {
+        for key in self.foreign_keys.iter().filter(|key| key.child.as_str() == shape.table.as_str())
+        {
             if let Some(values) = shape.old_values(old, key.columns.iter().map(|(child, _)| child))
                 && note(conn, ledger, Note::LostParent, &lost_parent(key, &values))?.is_some()
             {

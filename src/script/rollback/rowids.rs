@@ -73,9 +73,9 @@ pub(crate) fn list_named_by_rowid(
         if let Some(table) = tables.fitting(conn, shape)?
             && table.key_kind == KeyKind::Rowid
             && (table.is_keyless() || !shape.has_key_of(&table))
-            && !found.contains(&table.name)
+            && !found.iter().any(|name| name == table.name)
         {
-            found.push(table.name.clone());
+            found.push(table.name.to_string());
         }
     }
     Ok(found)
@@ -98,7 +98,7 @@ pub(super) fn was_renumbered(
     }
     // The key is newer than the records. The application may have added it after a `VACUUM`.
     let indexes = Objects::indexes(conn).on_table(&table.name).names()?;
-    let is_of_file = |(_, inverse): &(i64, Inverse)| matches!(inverse, Inverse::Drop { name, .. } if indexes.contains(name));
+    let is_of_file = |(_, inverse): &(i64, Inverse)| matches!(inverse, Inverse::Drop { name, .. } if indexes.iter().any(|listed| listed == name.as_str()));
     let has_index = ledger.keeps_rowids(conn, &table.name)?
         || Inverse::all(conn, ledger)?.iter().any(is_of_file);
     ledger.were_rowids_renumbered(conn, has_index)

@@ -13,13 +13,14 @@ use crate::runner::log::block::{Shape, Tables};
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::ledger::Ledger;
 use crate::text::index::CreateIndex;
+use crate::text::name::SqlName;
 
 /// A unique index that the file has dropped.
 pub(super) struct FormerIndex<'u> {
     /// The record that creates it again.
     id: i64,
     pub sql: &'u str,
-    table: String,
+    table: SqlName,
     /// The columns that it names.
     columns: Vec<String>,
 }
@@ -36,7 +37,7 @@ pub(super) fn created_by(inverse: &Inverse) -> Option<(&str, CreateIndex<'_>)> {
 pub(super) fn is_last_guard(undos: &[(i64, Inverse)], index: &Object) -> bool {
     let mut former = undos.iter().filter_map(|(_, inverse)| created_by(inverse));
     CreateIndex::parse(index.definition()).is_some_and(|own| own.is_unique)
-        && former.any(|(_, former)| former.table.eq_ignore_ascii_case(&index.table))
+        && former.any(|(_, former)| former.table == index.table)
 }
 
 /// The indexes that the one which record `id` drops has replaced: unique ones that share a column with it.
@@ -54,23 +55,19 @@ pub(super) fn list_replaced<'u>(
     let Some(own) = own.filter(|index| index.is_unique) else { return Ok(Vec::new()) };
     let mut tables = Tables::default();
     let Some(table) = tables.get(conn, &own.table)? else { return Ok(Vec::new()) };
-    let is_its = |name: &str| name.eq_ignore_ascii_case(&table.name);
+    let is_its = |name: &str| name == table.name;
 
     let mut replaced = Vec::new();
     for (former, (sql, index)) in candidates {
-        let mut columns: Vec<String> = table.columns.iter().map(|one| one.name.clone()).collect();
+        let mut columns: Vec<String> =
+            table.columns.iter().map(|one| one.name.to_string()).collect();
         let body = ParsedSql::new(index.body);
         columns.retain(|name| body.mentions(&[name]));
         let names: Vec<&str> = columns.iter().map(String::as_str).collect();
         // The file may have created that index itself, or have changed what its names mean.
         let is_unfit = |(at, inverse): &(i64, Inverse)| match inverse.rename() {
             Some(it) => (former..id).contains(at) && is_its(it.table.as_ref().unwrap_or(&it.from)),
-            None => {
-                *at < former
-                    && inverse
-                        .dropped_index()
-                        .is_some_and(|it| it.eq_ignore_ascii_case(&index.name))
-            }
+            None => *at < former && inverse.dropped_index().is_some_and(|it| it == index.name),
         };
         if is_its(&index.table)
             && ParsedSql::new(own.body).mentions(&names)
@@ -91,7 +88,7 @@ pub(super) fn has_unchecked_state(
     for (id, name) in undos.iter().filter_map(|(id, one)| Some((*id, one.dropped_index()?))) {
         for former in list_replaced(conn, undos, id, name)? {
             let changes = |shape: &Shape| {
-                shape.table == former.table
+                shape.table.as_str() == former.table.as_str()
                     && (shape.verb != Verb::Update
                         || former.columns.iter().any(|name| shape.has_column(name)))
             };

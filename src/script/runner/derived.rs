@@ -35,7 +35,7 @@ pub(crate) fn list_followed(conn: &Connection) -> Result<Vec<ChangeRow>, DbError
             && is_noted(conn, change.n)?
             && !CrTable::exists(conn, &trigger.table)?
         {
-            followed.push(ChangeRow { table: trigger.table, ..change });
+            followed.push(ChangeRow { table: trigger.table.into(), ..change });
         }
     }
     Ok(followed)
@@ -143,10 +143,10 @@ impl KnownOwners {
             let may_reuse_keys = |one: &Statement| {
                 one.action == Action::Rows
                     && one.text.has_phrase("update or replace")
-                    && one.text.clauses().table.eq_ignore_ascii_case(&change.table)
+                    && one.text.clauses().table == change.table
             };
             let is_deletion =
-                |shape: &Shape| shape.verb == Verb::Delete && shape.table == change.table;
+                |shape: &Shape| shape.verb == Verb::Delete && shape.table.as_str() == change.table;
             let since = if change.column_added { "change-prepared" } else { "verified" };
             let values = (id, &change.migration, since, change.n);
             if conn.value::<Option<bool>>(WHAT, sql, values)? == Some(true)
@@ -164,14 +164,17 @@ impl KnownOwners {
     pub fn begin_block_sql(&self, conn: &Connection, block: &Block) -> Result<String, DbError> {
         let mut corrections = Vec::new();
         for change in &self.0 {
-            if block.used_shapes().any(|one| one.verb == Verb::Insert && one.table == change.table)
+            if block
+                .used_shapes()
+                .any(|one| one.verb == Verb::Insert && one.table.as_str() == change.table)
             {
                 let trigger = protect_reused_keys(conn, change)?;
                 corrections.push(format!("DROP TRIGGER temp.{trigger};"));
             }
             let mut deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
-            if deleted.any(|shape| shape.table == change.table && shape.has_column(&change.column))
-            {
+            if deleted.any(|shape| {
+                shape.table.as_str() == change.table && shape.has_column(&change.column)
+            }) {
                 let dirty = side_table("dirty", change.n);
                 // A trigger deletes a last note of that kind, and its rowid is used again.
                 let last = format!("SELECT rowid - (kind = ?1) FROM {dirty} ORDER BY rowid DESC");

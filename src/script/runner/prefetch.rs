@@ -52,19 +52,20 @@ impl Prefetch {
     /// For the index entries that move if `columns` of a row are set.
     pub fn updating(conn: &Connection, table: &Table, columns: &[String]) -> Result<Self, DbError> {
         let old = row_at_key_sql(table);
-        let kept = table.columns.iter().filter(|column| !columns.contains(&column.name));
+        let kept =
+            table.columns.iter().filter(|column| !columns.iter().any(|name| name == column.name));
         let rowid = (table.key_kind == KeyKind::Rowid).then(|| table.scan.columns());
         let kept = kept.map(|column| ident(&column.name)).chain(rowid);
         let cells = parameters_sql(columns, table.scan.terms.len() + 1)
             .chain(kept.map(|name| format!("{name} AS {name}")));
         let new = format!("(SELECT {} FROM {old}) AS {PICKED} WHERE 1", list(cells));
 
-        let names = table.columns.iter().map(|column| &column.name);
-        let changes = |name: &&String| {
-            let bases = table.with_bases(std::slice::from_ref(name));
+        let names = table.columns.iter().map(|column| column.name.as_str());
+        let changes = |name: &&str| {
+            let bases = table.with_bases(&[(*name).to_owned()]);
             columns.iter().any(|column| column == *name || bases.contains(column))
         };
-        let changed: Vec<&str> = names.filter(changes).map(String::as_str).collect();
+        let changed: Vec<&str> = names.filter(changes).collect();
         let mut prefetch = Self::default();
         for index in Index::of_table(conn, &table.name)? {
             let terms = index.terms.iter().map(|(sql, _)| sql).chain(&index.condition);
@@ -88,7 +89,7 @@ impl Prefetch {
             prefetch.add(conn, entries_sql(table, &index, &new, false));
         }
         // New rowids usually ascend, but another key may lead to any page.
-        let place = |name: &String| columns.iter().position(|column| column == name);
+        let place = |name: &str| columns.iter().position(|column| column == name);
         let key = table.key.iter().map(|key| Some(format!("?{}", place(&key.name)? + 1)));
         if table.key_kind == KeyKind::WithoutRowid
             && let Some(key) = key.collect::<Option<Vec<_>>>()
@@ -143,7 +144,7 @@ impl Prefetch {
         for index in Index::of_table(conn, &table.name)? {
             self.add(conn, entries_sql(table, &index, rows, true));
         }
-        let refers = |key: &&ForeignKey| depth > 0 && key.parent.eq_ignore_ascii_case(&table.name);
+        let refers = |key: &&ForeignKey| depth > 0 && key.parent == table.name;
         for key in foreign_keys.iter().filter(refers) {
             let Ok(child) = Table::read_to_index(conn, &key.child) else { continue };
             let children = format!(

@@ -192,7 +192,11 @@ pub(crate) fn records_per_row(batched: &Batched) -> u64 {
     match batched.verb {
         Verb::Update
             if batched.query.sets.iter().all(|name| {
-                batched.target.iter().flat_map(|table| &table.key).all(|key| key.name != *name)
+                batched
+                    .target
+                    .iter()
+                    .flat_map(|table| &table.key)
+                    .all(|key| key.name.as_str() != *name)
             }) =>
         {
             batched.query.sets.len() as u64
@@ -225,6 +229,6 @@ pub fn why_column_is_needed(
     table: &str,
     column: &str,
 ) -> Result<Option<String>, DbError> {
-    let drop = Ddl::DropColumn { table: table.to_owned(), column: column.to_owned() };
+    let drop = Ddl::DropColumn { table: table.into(), column: column.into() };
     sources::why_needed(conn, &drop, false)
 }

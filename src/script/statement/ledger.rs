@@ -60,6 +60,7 @@ use crate::job::report::FillMethod;
 use crate::job::triggers;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
+use crate::text::name::SqlName;
 
 /// The tables that every file has, by the part of the name between `_dotfill_` and the file's number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -186,7 +187,7 @@ pub(crate) struct UndoFacts {
 /// also adds such an entry when it drops a whole table or its new columns, so that it can skip their records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Created {
-    pub table: String,
+    pub table: SqlName,
     /// The ids of the last record in the undo log before the table got its name, and before it was dropped.
     pub since: i64,
     pub until: Option<i64>,
@@ -195,13 +196,13 @@ pub(crate) struct Created {
 /// A column that the file has added, by the latest names of the table and the column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AddedColumn {
-    table: String,
-    column: String,
+    table: SqlName,
+    column: SqlName,
 }
 
 impl AddedColumn {
     pub fn is(&self, table: &str, column: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+        self.table == table && self.column == column
     }
 
     /// Updates the list `all` for `ddl`, which may add a column, or rename a column or its table.
@@ -211,7 +212,7 @@ impl AddedColumn {
         }
         for added in all {
             match ddl {
-                Ddl::RenameTable { from, to } if added.table.eq_ignore_ascii_case(from) => {
+                Ddl::RenameTable { from, to } if added.table == from => {
                     added.table.clone_from(to);
                 }
                 Ddl::RenameColumn { table, from, to } if added.is(table, from) => {
@@ -416,13 +417,13 @@ impl Ledger {
         self.undo
             .created
             .iter_mut()
-            .find(|created| created.until.is_none() && created.table.eq_ignore_ascii_case(table))
+            .find(|created| created.until.is_none() && created.table == table)
     }
 
     /// Whether record `id` of the undo log is about a `table` that the file has created and dropped.
     pub fn is_discarded(&self, table: &str, id: i64) -> bool {
         self.undo.created.iter().any(|created| {
-            created.table.eq_ignore_ascii_case(table)
+            created.table == table
                 && created.since < id
                 && created.until.is_some_and(|until| id <= until)
         })
@@ -532,7 +533,7 @@ impl Ledger {
 
     /// The write log of a table.
     pub fn write_log(&self, table: &str) -> Option<&WriteLog> {
-        self.write_logs.iter().find(|write_log| write_log.table.eq_ignore_ascii_case(table))
+        self.write_logs.iter().find(|write_log| write_log.table == table)
     }
 
     /// Whether the rowids of `table` may have changed since the file began.

@@ -10,7 +10,7 @@ use crate::migration::script::{Action, Ddl};
 /// statement reads rows, and it either fills a table that the application does not know yet, or judges each row of a
 /// virtual table at the moment at which it writes that row.
 pub(super) fn ends_as_plain_file_in_place(steps: &[Step]) -> bool {
-    let creates = |step: &Step, table: &str| matches!(step.schema_change(), Some(Ddl::Create { kind, name }) if step.is_effective && kind == "table" && name.eq_ignore_ascii_case(table));
+    let creates = |step: &Step, table: &str| matches!(step.schema_change(), Some(Ddl::Create { kind, name }) if step.is_effective && kind == "table" && name == table);
     let fills_new_table = |step: &Step| {
         let inserts = step
             .batched()

@@ -44,7 +44,8 @@ impl Pending<'_> {
 pub(crate) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> {
     let has = |words: &str| step.sql.has_any(words);
     let is_new = |table: &str| {
-        let creates = |ddl| matches!(ddl, Ddl::Create { kind, name } if kind == "table" && name.eq_ignore_ascii_case(table));
+        let creates =
+            |ddl| matches!(ddl, Ddl::Create { kind, name } if kind == "table" && name == table);
         earlier.iter().any(|step| step.is_effective && step.schema_change().is_some_and(creates))
     };
     let why = match (&step.statement.action, step.ddl()) {

@@ -46,7 +46,7 @@ impl Pending<'_> {
         let reservation = Reservation::new(self.steps, 0);
         let is_reserved = |step: &Step| {
             let table = &step.sql.clauses().table;
-            reservation.columns.iter().any(|column| column.table.eq_ignore_ascii_case(table))
+            reservation.columns.iter().any(|column| column.table == table)
         };
         if !self.writing_steps().all(is_reserved) || !reservation.constrains_no_write() {
             return Ok(false);
@@ -99,7 +99,7 @@ impl Pending<'_> {
         let first = self.ledger.own_fill().map_or(self.ledger.done.len(), |state| state.first);
         statements(self.migration).iter().skip(first).find(|statement| {
             matches!(&statement.action, Action::Schema(Ddl::AddColumn { table: owner, column: name })
-                if owner.eq_ignore_ascii_case(table) && name.eq_ignore_ascii_case(column))
+                if owner == table && name == column)
         })
     }
 
@@ -136,7 +136,7 @@ impl Pending<'_> {
             self.steps.iter().filter_map(|step| CreateIndex::parse(&step.statement.text));
         table.key_kind == KeyKind::WithoutRowid
             && indexes.any(|index| {
-                index.table.eq_ignore_ascii_case(&table.name)
+                index.table == table.name
                     && (index.condition.is_some()
                         || index.terms.iter().any(|term| term.column.is_none()))
             })
@@ -156,9 +156,8 @@ impl Pending<'_> {
 /// Whether `sql` names `column`, and only asks for its length or whether it is NULL.
 fn is_only_measured(sql: &ParsedSql, column: &str) -> bool {
     let tokens = sql.tokens();
-    let is_column = |position: &usize| {
-        !tokens.is_literal(*position) && tokens.name(*position).eq_ignore_ascii_case(column)
-    };
+    let is_column =
+        |position: &usize| !tokens.is_literal(*position) && tokens.name(*position) == column;
     let is_measured = |position: usize| {
         let is_argument = tokens.is(position + 1, ")")
             && position

@@ -48,7 +48,7 @@ pub struct Judged {
 
 /// Judges `expression` over one row of `table`, in which `target` may not be read.
 pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, Rejection> {
-    let others = table.columns.iter().filter(|c| !c.name.eq_ignore_ascii_case(target));
+    let others = table.columns.iter().filter(|c| c.name != target);
     let others: Vec<&Column> = others.collect();
     let verdict = |error: Error| explain(&plain(&error), table, target, &others);
     let mut court = court(table, &others)
@@ -76,7 +76,7 @@ pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, Re
     );
     court.execute_batch(&generated).map_err(verdict)?;
     evaluate_once(&court, table, target, &others).map_err(verdict)?;
-    let names = table.columns.iter().map(|column| column.name.clone());
+    let names = table.columns.iter().map(|column| column.name.to_string());
     let sources: Vec<String> = names.filter(|name| reads.contains(name)).collect();
     let sql = format!("SELECT (\n{expression}\n)");
     let constant = || court.query_row(&sql, [], |row| row.get(0)).map_err(verdict);
@@ -149,7 +149,7 @@ fn explain(message: &str, table: &Table, target: &str, others: &[&Column]) -> Re
         if bare.trim_matches('"').eq_ignore_ascii_case(target) {
             return Rejection::Reads(format!("{}, the column that it fills", ident(target)));
         }
-        let known = list(others.iter().map(|column| column.name.clone()));
+        let known = list(others.iter().map(|column| column.name.to_string()));
         let problem = format!("no such column: {bare}; table {} has {known}", table.sql());
         return Rejection::Invalid(problem);
     }

@@ -4,9 +4,10 @@ use rusqlite::{Connection, ffi};
 
 use super::quote::{all, ident};
 use super::{DbError, Sql};
+use crate::text::name::SqlName;
 
 /// One column of a foreign key: child, parent, position, both columns and both actions.
-type Listed = (String, String, u32, String, Option<String>, String, String);
+type Listed = (SqlName, SqlName, u32, SqlName, Option<SqlName>, String, String);
 
 /// Does to deferred foreign keys what a commit does, and leaves the transaction open: fails if one
 /// is violated, and ends `defer_foreign_keys`.
@@ -28,10 +29,10 @@ pub fn settle_deferred(conn: &Connection) -> rusqlite::Result<()> {
 /// A foreign key.
 #[derive(Clone, Debug)]
 pub struct ForeignKey {
-    pub child: String,
-    pub parent: String,
+    pub child: SqlName,
+    pub parent: SqlName,
     /// Its columns in pairs: the child's and the parent's.
-    pub columns: Vec<(String, String)>,
+    pub columns: Vec<(SqlName, SqlName)>,
     pub on_update: Action,
     pub on_delete: Action,
 }
@@ -58,7 +59,7 @@ impl Action {
 
 /// The child's side of a foreign key, which exists even if the parent table does not.
 pub struct Reference {
-    pub child: String,
+    pub child: SqlName,
     pub columns: Vec<String>,
     pub on_delete: Action,
 }
@@ -112,6 +113,10 @@ impl ForeignKey {
     }
 
     pub fn child_columns(&self) -> Vec<String> {
-        self.columns.iter().map(|(child, _)| child.clone()).collect()
+        self.columns.iter().map(|(child, _)| child.to_string()).collect()
+    }
+
+    pub fn parent_columns(&self) -> Vec<String> {
+        self.columns.iter().map(|(_, parent)| parent.to_string()).collect()
     }
 }

@@ -64,9 +64,9 @@ impl Collisions {
         let mut found = Self::default();
         let (rowid, key) = (&table.scan.terms[0].sql, &table.key[0].name);
         match table.key_kind {
-            KeyKind::Integer if besides != Some(std::slice::from_ref(key)) => {
+            KeyKind::Integer if besides != Some(&[key.to_string()]) => {
                 found.conditions.push(format!("{rowid} = NEW.{rowid}"));
-                found.columns.push(key.clone());
+                found.columns.push(key.to_string());
             }
             // Only a caller that asks for everything pays for writes that name a hidden rowid.
             KeyKind::Rowid if besides.is_none() && !table.scan.stable => {
@@ -130,7 +130,7 @@ impl Collisions {
         values: &str,
     ) -> Vec<ReplaceTrigger> {
         let mut triggers = self.triggers(table, insert, values);
-        if ["new", "old"].iter().any(|name| name.eq_ignore_ascii_case(&table.name)) {
+        if ["new", "old"].iter().any(|name| *name == table.name) {
             let from = format!(" FROM {} ", table.sql());
             for trigger in &mut triggers {
                 trigger.body = trigger.body.replace(&from, &format!("{from}AS stored "));
@@ -174,7 +174,7 @@ impl Collisions {
 }
 
 fn key_names(table: &Table) -> Vec<String> {
-    table.key.iter().map(|key| key.name.clone()).collect()
+    table.key.iter().map(|key| key.name.to_string()).collect()
 }
 
 /// The quoted name that a subquery gives its copy of a column. `SQLite` renames a result column called `true` or `false`.
@@ -233,7 +233,7 @@ impl UniqueIndex {
     /// Whether two rows that collide in this index are equal in all of `columns`.
     fn fixes(&self, table: &Table, columns: &[String]) -> bool {
         columns.iter().all(|column| {
-            let key = table.key.iter().find(|key| key.name == *column);
+            let key = table.key.iter().find(|key| key.name.as_str() == *column);
             self.terms.iter().any(|(term, collation)| {
                 matches!(term, Indexed::Column(name) if name == column)
                     && (collation == "BINARY" || key.is_some_and(|key| key.collation == *collation))
@@ -344,16 +344,17 @@ pub fn expression(table: &Table, sql: &str, reads: &mut Vec<String>) -> String {
         let is_value = !matches!(next, Some("(" | ".")) && (at == 0 || part[at - 1].0 != "collate");
         // These two words are constants only if no column has their name.
         let is_constant = token == "true" || token == "false";
-        let column = table.columns.iter().find(|c| {
-            as_token(&c.name) == *token || is_constant && c.name.eq_ignore_ascii_case(token)
-        });
+        let column = table
+            .columns
+            .iter()
+            .find(|c| as_token(&c.name) == *token || is_constant && c.name == token);
         let quoted = written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         words.push(match (column, quoted) {
             (None, Some(inner)) if is_value => text(&inner.replace("\"\"", "\"")),
             (Some(column), _) if is_constant => ident(&column.name),
             _ => written.to_owned(),
         });
-        reads.extend(column.filter(|_| is_value).map(|column| column.name.clone()));
+        reads.extend(column.filter(|_| is_value).map(|column| column.name.to_string()));
     }
     format!("({})", words.join(" "))
 }

@@ -7,6 +7,7 @@ use rusqlite::{Connection, Row, params_from_iter};
 
 use super::quote::{ident, text};
 use super::{DbError, Doing, Sql};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "read the schema";
 
@@ -58,8 +59,8 @@ pub struct Object {
     pub rowid: i64,
     /// `table`, `index`, `view` or `trigger`.
     pub kind: String,
-    pub name: String,
-    pub table: String,
+    pub name: SqlName,
+    pub table: SqlName,
     /// 0 for a view, a trigger or a virtual table.
     pub root_page: i64,
     /// An automatic index has none.
@@ -214,8 +215,8 @@ impl<'c> Objects<'c> {
             Ok(Object {
                 rowid: row.get(0)?,
                 kind: row.get(1)?,
-                name: lossy_text(row, 2)?,
-                table: lossy_text(row, 3)?,
+                name: lossy_text(row, 2)?.into(),
+                table: lossy_text(row, 3)?.into(),
                 root_page: row.get(4)?,
                 sql: None,
             })

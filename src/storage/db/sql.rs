@@ -1,10 +1,23 @@
 //! A statement in one call: prepared once for each connection, and named when it fails.
 
-use rusqlite::types::{FromSql, Type};
+use rusqlite::types::{FromSql, FromSqlResult, ToSql, ToSqlOutput, Type, ValueRef};
 use rusqlite::{Connection, Params, Row, Rows, Statement};
 use serde::de::DeserializeOwned;
 
 use super::{Datum, DbError, Doing};
+use crate::text::name::SqlName;
+
+impl ToSql for SqlName {
+    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
+        self.as_str().to_sql()
+    }
+}
+
+impl FromSql for SqlName {
+    fn column_result(value: ValueRef<'_>) -> FromSqlResult<Self> {
+        value.as_str().map(Self::from)
+    }
+}
 
 /// Runs statements; `what` is what an error says that we were doing.
 pub trait Sql {

@@ -7,6 +7,7 @@ use super::expr::plain;
 use super::quote::{ident, list};
 use super::sql_tokens::{as_token, tokens};
 use super::{DbError, Doing, Sql};
+use crate::text::name::SqlName;
 use crate::text::table::{ConstraintKind, CreateTable};
 use crate::text::type_name::one_spelling;
 
@@ -19,7 +20,7 @@ pub const COLLATIONS: [&str; 3] = ["BINARY", "NOCASE", "RTRIM"];
 /// A column as the schema declares it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    pub name: String,
+    pub name: SqlName,
     /// Possibly empty; spelled as in a migration file.
     pub type_name: String,
     pub not_null: bool,
@@ -90,13 +91,21 @@ impl Affinity {
 }
 
 /// One column of what identifies a row.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct KeyColumn {
-    pub name: String,
+    pub name: SqlName,
     /// Our side tables copy it, so that look-ups by key use their index.
     pub affinity: Affinity,
     /// Upper case.
     pub collation: String,
+}
+
+/// A column that is renamed to another case makes another key, because triggers and deltas spell its name.
+impl PartialEq for KeyColumn {
+    fn eq(&self, other: &Self) -> bool {
+        (self.name.as_str(), self.affinity, &self.collation)
+            == (other.name.as_str(), other.affinity, &other.collation)
+    }
 }
 
 words! {
@@ -135,7 +144,7 @@ pub struct ScanKey {
 pub struct Table {
     /// As stored in the schema.
     #[doc(hidden, alias = "internal")]
-    pub name: String,
+    pub name: SqlName,
     /// In declared order, generated ones included.
     #[doc(hidden, alias = "internal")]
     pub columns: Vec<Column>,
@@ -225,7 +234,8 @@ impl Table {
         };
         let scan = ScanKey { terms: Vec::new(), stable: false };
         let resolves_conflicts = form.has(ConstraintKind::OnConflict);
-        let mut table = Self { name, columns, key, key_kind, scan, strict, resolves_conflicts };
+        let mut table =
+            Self { name: name.into(), columns, key, key_kind, scan, strict, resolves_conflicts };
         if key_kind != KeyKind::Rowid {
             table.scan = table.by_key(descending);
             return Ok(table);
@@ -239,7 +249,7 @@ impl Table {
         table.scan.terms.push(ScanTerm { sql: rowid.to_owned(), ..ScanTerm::default() });
         if table.key.is_empty() {
             let (affinity, collation) = (Affinity::Integer, "BINARY".to_owned());
-            table.key.push(KeyColumn { name: rowid.to_owned(), affinity, collation });
+            table.key.push(KeyColumn { name: rowid.into(), affinity, collation });
         }
         Ok(table)
     }
@@ -270,7 +280,7 @@ impl Table {
 
     /// The column called `name`, whatever its ASCII case.
     pub fn column(&self, name: &str) -> Option<&Column> {
-        self.columns.iter().find(|c| c.name.eq_ignore_ascii_case(name))
+        self.columns.iter().find(|c| c.name == name)
     }
 
     /// The columns that are not generated, in declared order.
@@ -290,15 +300,15 @@ impl Table {
             all.extend(new);
             next += 1;
         }
-        let declared = self.columns.iter().map(|column| &column.name);
-        declared.filter(|name| all.contains(name)).cloned().collect()
+        let declared = self.columns.iter().map(|column| column.name.to_string());
+        declared.filter(|name| all.contains(&name)).collect()
     }
 
     /// The event of a trigger that hears every UPDATE of these columns, by whatever name it sets them.
     #[doc(hidden, alias = "internal")]
     pub fn update_of(&self, columns: &[String]) -> String {
         let mut names = self.with_bases(columns);
-        if self.key_kind == KeyKind::Integer && names.contains(&self.key[0].name) {
+        if self.key_kind == KeyKind::Integer && names.iter().any(|name| name == self.key[0].name) {
             // Also those that a column has taken, so that adding one does not change the text.
             names.extend(ROWID.map(str::to_owned));
         }
@@ -308,7 +318,7 @@ impl Table {
     /// The same of its key.
     #[doc(hidden, alias = "internal")]
     pub fn update_of_key(&self) -> String {
-        self.update_of(&self.key.iter().map(|key| key.name.clone()).collect::<Vec<_>>())
+        self.update_of(&self.key.iter().map(|key| key.name.to_string()).collect::<Vec<_>>())
     }
 
     /// Whether a key column of that name may hold NULL: rows may share such a key.
@@ -500,7 +510,7 @@ fn read_columns(
                 type_name = ident("");
             }
             Ok(Column {
-                name,
+                name: name.into(),
                 type_name,
                 not_null: row.get(3)?,
                 default: row.get(4)?,
@@ -514,7 +524,7 @@ fn read_columns(
     }
     let name = |column: &Column| as_token(&column.name);
     let names: Vec<(String, String)> =
-        columns.iter().map(|column| (name(column), column.name.clone())).collect();
+        columns.iter().map(|column| (name(column), column.name.to_string())).collect();
     for (number, column) in columns.iter_mut().enumerate() {
         let mut clauses = form.constraints_of(number);
         let generated = clauses.find(|one| matches!(one.kind, ConstraintKind::Generated { .. }));

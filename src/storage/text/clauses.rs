@@ -3,6 +3,7 @@
 
 use super::select::Select;
 use super::tokens::{Span, Tokens};
+use crate::text::name::SqlName;
 
 /// A statement that writes rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -10,10 +11,10 @@ pub struct Clauses {
     /// The whole `WITH` clause, or nothing.
     pub with: String,
     /// The names that it defines.
-    pub with_names: Vec<String>,
+    pub with_names: Vec<SqlName>,
     /// The word after `OR`, in upper case.
     pub conflict: Option<String>,
-    pub table: String,
+    pub table: SqlName,
     pub alias: Option<String>,
     pub body: Body,
 }
@@ -88,7 +89,7 @@ pub fn after_with(tokens: &Tokens<'_>, span: Span) -> usize {
 }
 
 /// The end of the `WITH` clause at the beginning of `span`, and the names that it defines.
-pub(super) fn with(tokens: &Tokens<'_>, span: Span) -> (usize, Vec<String>) {
+pub(super) fn with(tokens: &Tokens<'_>, span: Span) -> (usize, Vec<SqlName>) {
     if !tokens.is(span.start, "with") {
         return (span.start, Vec::new());
     }
@@ -98,7 +99,7 @@ pub(super) fn with(tokens: &Tokens<'_>, span: Span) -> (usize, Vec<String>) {
 }
 
 /// The table of an `UPDATE`, `INSERT` or `REPLACE`. Unlike [`Clauses::cut`], this takes any tokens.
-pub fn updated_or_inserted_table(tokens: &Tokens<'_>) -> Option<String> {
+pub fn updated_or_inserted_table(tokens: &Tokens<'_>) -> Option<SqlName> {
     let verb = if tokens.is(0, "with") { after_with(tokens, tokens.all()) } else { 0 };
     let at = if tokens.is(verb + 1, "or") { verb + 3 } else { verb + 1 };
     let is_write = tokens.is_any(verb, "update insert replace");
@@ -136,7 +137,7 @@ impl Clauses {
             return clauses;
         }
         if tokens.is(at, "as") {
-            clauses.alias = Some(tokens.name(at + 1));
+            clauses.alias = Some(tokens.name(at + 1).into());
             at += 2;
         }
         let rest = after_index_hint(tokens, at)..end;
@@ -183,7 +184,7 @@ pub(super) fn upsert_assignments(tokens: &Tokens<'_>) -> Vec<Assignment> {
 fn assignments(tokens: &Tokens<'_>, item: Span) -> Vec<Assignment> {
     let mut value = tokens.close(item.start) + 2..item.end;
     let one = |name: usize, value: Span| Assignment {
-        columns: vec![tokens.name(name)],
+        columns: vec![tokens.name(name).into()],
         value: tokens.text(value).to_owned(),
     };
     if !tokens.is(item.start, "(") {
@@ -197,7 +198,7 @@ fn assignments(tokens: &Tokens<'_>, item: Span) -> Vec<Assignment> {
         value = tokens.inside(value.start);
     }
     if tokens.is_subquery(value.start) {
-        let columns = names.iter().map(|name| tokens.name(name.start)).collect();
+        let columns = names.iter().map(|name| tokens.name(name.start).into()).collect();
         return vec![Assignment { columns, value: tokens.text(value).to_owned() }];
     }
     let values = tokens.items(tokens.inside(value.start));
@@ -263,7 +264,7 @@ pub fn listed_columns(columns: &str) -> Vec<String> {
 pub fn selects(columns: &str, column: &str) -> bool {
     let Ok(tokens) = Tokens::new(columns) else { return false };
     tokens.items(tokens.all()).iter().any(|item| tokens.is(item.end - 1, "*"))
-        || tokens.all().any(|at| tokens.name(at).eq_ignore_ascii_case(column))
+        || tokens.all().any(|at| tokens.name(at) == column)
 }
 
 impl RowByRow {
@@ -271,7 +272,7 @@ impl RowByRow {
     /// `is_aggregate` knows functions by name and number of arguments.
     pub fn cut(
         tokens: &Tokens<'_>,
-        defined: &[String],
+        defined: &[SqlName],
         is_aggregate: &dyn Fn(&str, usize) -> bool,
     ) -> Option<Self> {
         let select = Select::cut(tokens)?;
@@ -283,11 +284,11 @@ impl RowByRow {
             || select.has_window_clause
             || select.keeps_unmatched
             || aggregates(tokens, with(tokens, tokens.all()).0..tokens.all().end, is_aggregate);
-        if combines_rows || defined.any(|name| name.eq_ignore_ascii_case(&first.name)) {
+        if combines_rows || defined.any(|name| name == first.name) {
             return None;
         }
         Some(Self {
-            table: first.name.clone(),
+            table: first.name.to_string(),
             alias: first.alias.clone(),
             with: select.with,
             columns: select.columns,

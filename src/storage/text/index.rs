@@ -1,12 +1,13 @@
 //! `SQLite`'s `CREATE INDEX` cut into its parts, each in the author's own text.
 
 use super::tokens::{Span, Tokens};
+use crate::text::name::SqlName;
 
 /// The definition of an index.
 #[derive(Debug)]
 pub struct CreateIndex<'t> {
-    pub name: String,
-    pub table: String,
+    pub name: SqlName,
+    pub table: SqlName,
     pub is_unique: bool,
     pub terms: Vec<IndexedTerm<'t>>,
     /// What follows `WHERE`.
@@ -27,7 +28,7 @@ pub struct IndexedTerm<'t> {
     /// That without its collation and its outer parentheses.
     pub bare: &'t str,
     /// Its name, if it is a column with at most a collation.
-    pub column: Option<String>,
+    pub column: Option<SqlName>,
 }
 
 impl<'t> CreateIndex<'t> {
@@ -104,7 +105,7 @@ mod tests {
         assert!(
             names
                 .map(|name| name.expect("a row"))
-                .eq(index.terms.iter().map(|it| it.column.clone()))
+                .eq(index.terms.iter().map(|it| it.column.clone().map(String::from)))
         );
         let stored = "SELECT sql FROM sqlite_schema WHERE name = 'i'";
         assert_eq!(conn.query_row(stored, [], |row| row.get(0)), Ok(index.stored_sql(None)));

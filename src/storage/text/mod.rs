@@ -9,6 +9,7 @@ pub mod index;
 pub mod input;
 pub mod lexer;
 pub mod message;
+pub mod name;
 mod normal_form;
 pub mod parsed;
 pub mod select;

@@ -29,7 +29,7 @@ const AFTER_ALIAS: &str = "where on using , join left inner cross natural outer"
 /// which it calls its table.
 pub fn normalize(sql: &str, alias: &str) -> Vec<String> {
     let Ok(tokens) = Tokens::new(sql) else { return vec![sql.to_owned()] };
-    let is_alias = |at: usize| tokens.name(at).eq_ignore_ascii_case(alias);
+    let is_alias = |at: usize| tokens.name(at) == alias;
     // A subquery may give the same name to a table of its own.
     let is_shadowed = tokens.all().any(|at| is_alias(at) && tokens.is_any(at + 1, AFTER_ALIAS));
     let is_redundant = find_redundant_parentheses(&tokens);

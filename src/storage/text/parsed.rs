@@ -11,6 +11,7 @@ use super::index::CreateIndex;
 use super::table::CreateVirtualTable;
 use super::tokens::{Place, Tokens};
 use super::trigger::CreateTrigger;
+use crate::text::name::SqlName;
 
 /// One SQL statement. It is parsed when it is first asked about, and all clones share the result.
 ///
@@ -128,24 +129,24 @@ impl ParsedSql {
     /// Whether it declares a foreign key to `table`.
     pub fn refers_to(&self, table: &str) -> bool {
         let tokens = self.tokens();
-        let is_table = |at: usize| tokens.name(at).eq_ignore_ascii_case(table);
+        let is_table = |at: usize| tokens.name(at) == table;
         tokens.all().any(|at| tokens.is(at, "references") && is_table(at + 1))
     }
 
     /// Whether any token is one of these names, with or without quotes.
     pub fn mentions(&self, names: &[&str]) -> bool {
-        self.names().any(|name| names.iter().any(|one| one.eq_ignore_ascii_case(&name)))
+        self.names().any(|name| names.iter().any(|one| *one == name))
     }
 
     /// How often it has this name, other than as the qualifier of another.
     pub fn count_unqualifying(&self, name: &str) -> usize {
         let tokens = self.tokens();
-        let is_named = |at: &usize| tokens.name(*at).eq_ignore_ascii_case(name);
+        let is_named = |at: &usize| tokens.name(*at) == name;
         tokens.all().filter(is_named).filter(|at| !tokens.is(at + 1, ".")).count()
     }
 
     /// Every token as a name, without its quotes.
-    pub fn names(&self) -> impl Iterator<Item = String> {
+    pub fn names(&self) -> impl Iterator<Item = SqlName> {
         let tokens = self.tokens();
         tokens.all().map(move |at| tokens.name(at))
     }
@@ -156,7 +157,7 @@ impl ParsedSql {
     }
 
     /// The table of a `CREATE INDEX` or a `CREATE TRIGGER`.
-    pub fn owning_table(&self) -> Option<String> {
+    pub fn owning_table(&self) -> Option<SqlName> {
         let of_index = CreateIndex::parse(self).map(|index| index.table);
         of_index.or_else(|| Some(CreateTrigger::parse(self)?.table))
     }
@@ -189,17 +190,17 @@ impl ParsedSql {
         let tokens = self.tokens();
         let Some(values) = tokens.find(tokens.all(), "values") else { return false };
         let command = tokens.name(values + 2).to_ascii_lowercase();
-        tokens.name(values.wrapping_sub(2)).eq_ignore_ascii_case(&self.clauses().table)
+        tokens.name(values.wrapping_sub(2)) == self.clauses().table
             && ["rebuild", "optimize", "integrity-check"].contains(&command.as_str())
     }
 
     /// The table `f`, if it is exactly `INSERT INTO f (f) VALUES ('optimize')`.
-    pub fn optimized_table(&self) -> Option<String> {
+    pub fn optimized_table(&self) -> Option<SqlName> {
         let tokens = self.tokens();
         let name = tokens.skip(tokens.skip(0, "insert into"), "main .");
         let is_command = name > 0
             && tokens.is(name + 1, "(")
-            && tokens.name(name + 2).eq_ignore_ascii_case(&tokens.name(name))
+            && tokens.name(name + 2) == tokens.name(name)
             && tokens.skip(name + 3, ") values ( 'optimize' )") == tokens.all().end;
         is_command.then(|| tokens.name(name))
     }
@@ -211,7 +212,7 @@ impl ParsedSql {
         let Some(into) = tokens.find(tokens.all(), "into") else { return false };
         let (table, open) = tokens.qualified_name(into + 1);
         tokens.is(open, "(")
-            && tokens.inside(open).any(|at| tokens.name(at).eq_ignore_ascii_case(&table))
+            && tokens.inside(open).any(|at| tokens.name(at) == table)
             && self.has_any(&format!("'{command}'"))
     }
 

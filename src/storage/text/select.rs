@@ -6,13 +6,14 @@ use super::clauses::{Filter, after_index_hint, filter, with};
 pub use super::normal_form::normalize;
 use super::parsed::ParsedSql;
 use super::tokens::{Span, Tokens};
+use crate::text::name::SqlName;
 
 /// One `SELECT` without compound operators.
 #[derive(Clone, Debug)]
 pub struct Select {
     /// The whole `WITH` clause, or nothing, and the names that it defines.
     pub(super) with: String,
-    pub(super) with_names: Vec<String>,
+    pub(super) with_names: Vec<SqlName>,
     pub is_distinct: bool,
     pub columns: String,
     pub from: String,
@@ -37,7 +38,7 @@ pub struct Select {
 #[derive(Clone, Debug)]
 pub struct Source {
     /// Empty for a subquery, a table-valued function, and a join in parentheses.
-    pub name: String,
+    pub name: SqlName,
     pub subquery: Option<String>,
     pub alias: String,
     /// The terms of its `ON` clause.
@@ -146,7 +147,7 @@ impl Select {
     /// Its only source, if that is `table`.
     pub fn only_source(&self, table: &str) -> Option<&Source> {
         let first = self.sources.first().filter(|_| self.sources.len() == 1);
-        first.filter(|source| source.name.eq_ignore_ascii_case(table))
+        first.filter(|source| source.name == table)
     }
 
     /// Its only source, if that has a name, and no clause but `WHERE` follows it.
@@ -203,9 +204,8 @@ pub fn inline_windows(sql: &str) -> String {
         let clause = tokens.find(select..end, "window").filter(|at| tokens.is(at + 2, "as"))?;
         let after = tokens.find(clause..end, "order limit").unwrap_or(end);
         let windows = tokens.items(clause + 1..after);
-        let named = |at: usize| {
-            windows.iter().find(|one| tokens.name(one.start).eq_ignore_ascii_case(&tokens.name(at)))
-        };
+        let named =
+            |at: usize| windows.iter().find(|one| tokens.name(one.start) == tokens.name(at));
         let is_in_subquery = |at: usize| {
             (select..at).any(|open| tokens.is_subquery(open) && tokens.close(open) > at)
         };
@@ -262,13 +262,13 @@ impl Source {
     fn cut(tokens: &Tokens<'_>, joined: &Joined) -> (Self, usize) {
         let Span { start, end } = joined.item;
         let (mut name, mut next) = if tokens.is(start, "(") {
-            (String::new(), start)
+            (SqlName::default(), start)
         } else {
             tokens.qualified_name(start)
         };
         let mut alias = name.clone();
         if tokens.is(next, "(") {
-            (name, next) = (String::new(), tokens.close(next) + 1);
+            (name, next) = (SqlName::default(), tokens.close(next) + 1);
         }
         if next < end && !tokens.is_any(next, "on using indexed not") {
             next = tokens.skip(next, "as") + 1;
@@ -280,7 +280,7 @@ impl Source {
             subquery: tokens
                 .is_subquery(start)
                 .then(|| tokens.text(tokens.inside(start)).to_owned()),
-            alias,
+            alias: alias.into(),
             on: split_terms(on, "and"),
             is_left_joined: joined.is_joined_by(tokens, "left"),
         };
@@ -483,9 +483,7 @@ pub fn unqualify(expression: &str, alias: &str) -> String {
 /// The bytes of each `alias.` or `schema.alias.` before a column.
 pub fn find_qualifiers(tokens: &Tokens<'_>, alias: &str) -> impl Iterator<Item = Range<usize>> {
     let is_qualifier = move |at: &usize| {
-        tokens.is(at + 1, ".")
-            && !tokens.is(at + 3, ".")
-            && tokens.name(*at).eq_ignore_ascii_case(alias)
+        tokens.is(at + 1, ".") && !tokens.is(at + 3, ".") && tokens.name(*at) == alias
     };
     tokens.all().filter(is_qualifier).map(|at| {
         let start = if tokens.is(at.wrapping_sub(1), ".") { at.saturating_sub(2) } else { at };

@@ -61,7 +61,7 @@ impl<'t> CreateTable<'t> {
             let is_column = !tokens.is_any(item.start, "constraint primary unique check foreign");
             let column = is_column.then_some(columns.len());
             if is_column {
-                columns.push(tokens.name(item.start));
+                columns.push(tokens.name(item.start).into());
                 columns_end = tokens.bytes(&item).end;
             }
             constraints
@@ -69,7 +69,7 @@ impl<'t> CreateTable<'t> {
         }
         let has_option = |word| tokens.find(close + 1..end, word).is_some();
         Some(Self {
-            name,
+            name: name.into(),
             columns,
             constraints,
             body: tokens.text(open..end),
@@ -155,10 +155,10 @@ impl<'t> CreateVirtualTable<'t> {
         let tokens = Tokens::of_definition(sql);
         let (_, using) = tokens.qualified_name(tokens.created_name("virtual table")?);
         let argument = |item: Span| ModuleArgument {
-            name: tokens.name(item.start),
-            value: tokens
-                .is(item.start + 1, "=")
-                .then(|| if item.len() > 2 { tokens.name(item.start + 2) } else { String::new() }),
+            name: tokens.name(item.start).into(),
+            value: tokens.is(item.start + 1, "=").then(|| {
+                if item.len() > 2 { tokens.name(item.start + 2).into() } else { String::new() }
+            }),
             text: tokens.text(item),
         };
         Some(Self {

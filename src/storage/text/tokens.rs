@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use crate::text::edit::replace_ranges;
 use crate::text::lexer::{self, Malformed};
+use crate::text::name::SqlName;
 
 /// Consecutive tokens, by their numbers.
 pub type Span = Range<usize>;
@@ -127,18 +128,18 @@ impl<'t> Tokens<'t> {
     }
 
     /// A token as a name, without its quotes.
-    pub fn name(&self, at: usize) -> String {
-        lexer::unquoted(self.word(at))
+    pub fn name(&self, at: usize) -> SqlName {
+        lexer::unquoted(self.word(at)).into()
     }
 
     /// Returns the name at `at` without any schema prefix, and the number of the token after it.
-    pub fn qualified_name(&self, at: usize) -> (String, usize) {
+    pub fn qualified_name(&self, at: usize) -> (SqlName, usize) {
         let at = if self.is(at + 1, ".") { at + 2 } else { at };
         (self.name(at), at + 1)
     }
 
     /// The name of the column, if `span` is `column`, `table.column` or `schema.table.column`, with or without parentheses.
-    pub fn column_name(&self, span: &Span) -> Option<String> {
+    pub fn column_name(&self, span: &Span) -> Option<SqlName> {
         let span = self.unwrapped(span.clone());
         let last = span.clone().last()?;
         let is_name = match span.len() {
@@ -233,7 +234,7 @@ impl<'t> Tokens<'t> {
 
     /// The names in a list of columns.
     pub(super) fn listed_names(&self, span: Span) -> Vec<String> {
-        self.items(span).iter().map(|item| self.name(item.start)).collect()
+        self.items(span).iter().map(|item| self.name(item.start).into()).collect()
     }
 
     /// If the text is a `CREATE` of this `kind`, such as `unique index`, returns the number of the token at which the

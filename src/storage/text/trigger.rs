@@ -4,12 +4,13 @@
 
 use super::parsed::ParsedSql;
 use super::tokens::Tokens;
+use crate::text::name::SqlName;
 
 /// The definition of a trigger.
 #[derive(Debug)]
 pub struct CreateTrigger {
     pub event: Event,
-    pub table: String,
+    pub table: SqlName,
     /// The condition after `WHEN`.
     pub when: Option<ParsedSql>,
     pub statements: Vec<ParsedSql>,
@@ -61,7 +62,7 @@ impl CreateTrigger {
 
     /// Its statements that write rows of `table`.
     pub fn writes_to(&self, table: &str) -> impl Iterator<Item = &ParsedSql> {
-        self.writes().filter(move |sql| sql.clauses().table.eq_ignore_ascii_case(table))
+        self.writes().filter(move |sql| sql.clauses().table == table)
     }
 }
 

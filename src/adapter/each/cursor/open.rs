@@ -39,7 +39,7 @@ impl Cursor {
         let is_new = stored.is_none();
         let change = stored.unwrap_or_else(|| ChangeRow::for_statement(id, 0, &table.name, "each"));
         let (alias, notes) =
-            (ident(request.alias.as_ref().unwrap_or(&table.name)), Notes::of(change.n));
+            (ident(request.alias.as_deref().unwrap_or(&table.name)), Notes::of(change.n));
         let mut cursor = Self {
             change,
             table,
@@ -133,7 +133,8 @@ impl Cursor {
             let table = Table::read_to_index(conn, &trigger.table)?;
             sql.extend((table.name == self.table.name).then(|| notes.add(Fact::Shared)));
             if trigger.name.ends_with("INSERT") {
-                let columns: Vec<_> = table.columns.iter().map(|one| one.name.clone()).collect();
+                let columns: Vec<_> =
+                    table.columns.iter().map(|one| one.name.to_string()).collect();
                 sql.extend(notes.watch_lookup(&table, &columns).into_iter().map(|(_, sql)| sql));
             }
         }

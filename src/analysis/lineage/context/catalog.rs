@@ -58,7 +58,7 @@ pub(crate) struct StoredTrigger {
 impl<'a> Catalog<'a> {
     /// The object that has this name now. A table that no statement has named so far becomes a source.
     pub fn find_object(&mut self, name: &str) -> Result<Option<ObjectId>, DbError> {
-        let is_named = |one: &Object| !one.is_dropped && one.name.eq_ignore_ascii_case(name);
+        let is_named = |one: &Object| !one.is_dropped && one.name == name;
         if let Some(at) = self.objects.position(is_named) {
             return Ok(Some(at));
         }
@@ -108,13 +108,13 @@ impl<'a> Catalog<'a> {
     /// Counts the rows of an existing table, and registers it as a source. Returns its object, which has all of those rows.
     fn add_source(&mut self, shape: TableShape) -> Result<Object, DbError> {
         let TableShape { table, columns, unique_keys } = shape.clone();
-        let rows = match self.facts.sizes.get(&table.name) {
+        let rows = match self.facts.sizes.get(table.name.as_str()) {
             Some(rows) => *rows,
             // An earlier file of the same plan would create it.
             None if db::relation(self.live, &table.name)?.is_none() => 0,
             None => table.count_rows_up_to(self.live, COUNTED_MAX)?,
         };
-        self.facts.sizes.insert(table.name.clone(), rows);
+        self.facts.sizes.insert(table.name.to_string(), rows);
         let expressions = "SELECT 1 FROM pragma_index_list(?1, 'main') AS i, pragma_index_info(i.name, 'main') \
                            WHERE cid = -2 AND i.name NOT GLOB '_dotfill*'";
         let has_expression_index = self.live.has("list indexes", expressions, [&table.name])?;
@@ -154,7 +154,7 @@ impl<'a> Catalog<'a> {
 
     /// The scope of an index's expressions, for a row with these `values`.
     pub fn scope_of_row(&self, shape: &TableShape, values: &[Value]) -> Scope<'static> {
-        let names = shape.table.columns.iter().map(|column| column.name.clone()).collect();
+        let names = shape.table.columns.iter().map(|column| column.name.to_string()).collect();
         self.scope(vec![Binding { names, values: values.to_vec(), ..Binding::default() }])
     }
 

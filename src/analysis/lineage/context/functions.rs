@@ -4,6 +4,7 @@ use rusqlite::Connection;
 
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
+use crate::text::name::SqlName;
 
 pub(crate) struct Functions {
     known: Vec<Overload>,
@@ -13,7 +14,7 @@ pub(crate) struct Functions {
 
 /// A row of `pragma_function_list`.
 struct Overload {
-    name: String,
+    name: SqlName,
     /// `None` for any number.
     arguments: Option<usize>,
     is_aggregate: bool,
@@ -32,7 +33,7 @@ pub(crate) fn list_functions(conn: &Connection) -> Result<Functions, DbError> {
 
 impl Functions {
     fn overloads(&self, name: &str) -> impl Iterator<Item = &Overload> {
-        self.known.iter().filter(move |one| one.name.eq_ignore_ascii_case(name))
+        self.known.iter().filter(move |one| one.name == name)
     }
 
     pub fn is_aggregate(&self, name: &str, arguments: usize) -> bool {

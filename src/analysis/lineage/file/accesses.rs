@@ -44,7 +44,7 @@ fn add_contents(
             words.extend(table.content().map(str::to_owned));
         } else {
             for argument in &table.arguments {
-                words.extend(ParsedSql::new(argument.text).names());
+                words.extend(ParsedSql::new(argument.text).names().map(String::from));
             }
         }
         for word in words {

@@ -60,7 +60,7 @@ fn read_all(
             *obstacle =
                 Some(format!("it uses table {}, which cannot be copied", ident(&object.name)));
         }
-        let is_target = object.name.eq_ignore_ascii_case(&statement.sql.clauses().table);
+        let is_target = object.name == statement.sql.clauses().table;
         let is_scanned = matches!(object.kind, Kind::Foreign)
             && object.former_name.is_some()
             && (reads.contains(&at) && is_target || !writes.contains(&at));
@@ -100,7 +100,7 @@ fn overwrite(
     object.updated.extend(shape.table.columns.iter().map(|one| one.name.to_ascii_lowercase()));
     let Clauses { table, body, .. } = statement.sql.clauses();
     if let Body::Update { sets, .. } = body
-        && object.name.eq_ignore_ascii_case(table)
+        && object.name == table
     {
         // A name that no column has is one of the rowid's.
         let is_key =

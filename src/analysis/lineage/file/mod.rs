@@ -199,8 +199,8 @@ impl<'a> FileTracer<'a> {
         }
         let Some(object) = self.catalog.find_object(table)? else { return Ok(vec![sql]) };
         let is_filled_later = self.steps[step.index() + 1..].iter().any(|later| {
-            later.refilled_table().is_some_and(|name| name.eq_ignore_ascii_case(table))
-                && later.sql.clauses().table.eq_ignore_ascii_case(table)
+            later.refilled_table().is_some_and(|name| name == table)
+                && later.sql.clauses().table == table
         });
         if let Some(sql) = adopt_rebuilt_index(&mut self.catalog, object, &sql, is_filled_later)? {
             self.operations.push(Operation { step, sql, role: Role::StandIn { object } });
@@ -342,7 +342,7 @@ fn without_temporary(sql: &ParsedSql) -> ParsedSql {
     let tokens = sql.tokens();
     let mut edits = Vec::new();
     for at in tokens.all() {
-        let is_schema = tokens.name(at).eq_ignore_ascii_case("temp")
+        let is_schema = tokens.name(at) == "temp"
             && tokens.is(at + 1, ".")
             && (tokens.is(at + 3, ".")
                 || tokens.is_any(

@@ -26,7 +26,7 @@ impl FileTracer<'_> {
                 Some(Objects::indexes(&self.catalog.scratch).named(name).one()?.table)
             }
             Ddl::Create { kind, .. } if kind == "index" || kind == "trigger" => sql.owning_table(),
-            _ => ddl.changed_table().map(str::to_owned),
+            _ => ddl.changed_table().cloned(),
         };
         let object = changed.map(|table| self.catalog.find_object(&table)).transpose()?.flatten();
         db::absent::imitate(&self.catalog.scratch, sql).doing(WHAT)?;
@@ -46,7 +46,7 @@ impl FileTracer<'_> {
                 self.catalog.objects[object].uses.extend(is_unique.then_some(operation));
                 (
                     sql.clone(),
-                    Role::CreateIndex { object, name: name.clone(), is_unique, is_on_source },
+                    Role::CreateIndex { object, name: name.to_string(), is_unique, is_on_source },
                 )
             }
             (Ddl::Create { kind, name }, _) => {
@@ -62,7 +62,7 @@ impl FileTracer<'_> {
                 if keys(self) != before {
                     self.risks.hide_duplicates(object);
                 }
-                (drop(kind, name), Role::DropIndex { object, name: name.clone() })
+                (drop(kind, name), Role::DropIndex { object, name: name.to_string() })
             }
             (Ddl::Drop { kind, name }, Some(object)) => {
                 self.catalog.objects[object].is_dropped = true;

@@ -65,7 +65,7 @@ impl SchemaGuards {
         let is_exact = |name: &String| {
             !self.inexact.contains(name)
                 && !["sqlite_", "_dotfill"].iter().any(|prefix| name.starts_with(prefix))
-                && created.is_none_or(|table| !table.eq_ignore_ascii_case(name))
+                && created.is_none_or(|table| table != name)
         };
         let mut edits = Vec::new();
         for open in tokens.all().filter(|at| tokens.is_subquery(*at)) {

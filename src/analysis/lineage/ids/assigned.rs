@@ -13,6 +13,7 @@ use super::numbering::note_assigning;
 use crate::db::KeyKind;
 use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
+use crate::text::name::SqlName;
 use crate::text::select::unwrap_parentheses;
 use crate::text::table::CreateTable;
 
@@ -53,7 +54,11 @@ pub(crate) fn note_inserted_ids(
     let (place, mut assigns) = (columns.iter().position(|at| *at == rowid), false);
     let is_table = matches!(catalog.objects[object].kind, Kind::Table);
     let name = catalog.objects[object].name.clone();
-    statement.rows.inserted.insert(InsertedTable { object, name, rowid: shape.column_sql(rowid) });
+    statement.rows.inserted.insert(InsertedTable {
+        object,
+        name: name.into(),
+        rowid: shape.column_sql(rowid),
+    });
     for part in added {
         let Some(id) = place.map(|at| &part.values[at]).filter(|id| !id.is_null()) else {
             statement.rows.ids_vary |=
@@ -63,7 +68,7 @@ pub(crate) fn note_inserted_ids(
         };
         // A node finds the NULLs of the root row: see `Part::veto_of_id`.
         let is_vetoed = id.stored_in(&shape.columns[rowid]).rooted().is_some_and(|id| id.is_safe);
-        let table = (catalog.objects[object].name.clone(), shape.column_sql(rowid));
+        let table = (catalog.objects[object].name.to_string(), shape.column_sql(rowid));
         let nullable = &mut statement.rows.nullable_ids;
         let may_be_null = !is_vetoed && !part.is_not_null(id) && !part.nodes.is_empty();
         if is_table && may_be_null && !nullable.contains(&table) {
@@ -130,7 +135,7 @@ pub(crate) fn check_id_conflicts(
     let Some(first) = parts.iter().position(is_assigned) else { return Ok(()) };
     let table = catalog.objects[target.object].name.clone();
     let checked = checked_names(&catalog.definition("table", &table)?.unwrap_or_default());
-    let mut read = names_in(upsert).into_iter().chain(checked);
+    let mut read = names_in(upsert).into_iter().map(SqlName::from).chain(checked);
     let is_id = |at: usize| is_from_assigned(Some(shape), &parts[first].values, at);
     if read.any(|name| shape.position(&name).is_some_and(is_id))
         || !parts[first.max(older)..].iter().all(is_assigned)
@@ -163,7 +168,7 @@ fn names_in(upsert: Option<&Upsert<'_>>) -> Vec<String> {
 }
 
 /// The words in the `CHECK` constraints of a table, apart from those that every assigned id meets.
-fn checked_names(definition: &ParsedSql) -> Vec<String> {
+fn checked_names(definition: &ParsedSql) -> Vec<SqlName> {
     let Some(table) = CreateTable::parse(definition) else { return definition.names().collect() };
     let checks = table.checks().map(|check| ParsedSql::new(unwrap_parentheses(check)));
     let is_sign = |check: &ParsedSql| {

@@ -19,7 +19,7 @@ pub(crate) fn counter_of(
     let name = catalog.objects[object].name.clone();
     Ok(has_counter(catalog, object)?.then_some(Counter {
         object,
-        name,
+        name: name.into(),
         source: None,
         assigns: true,
     }))

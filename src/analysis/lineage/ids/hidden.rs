@@ -114,7 +114,7 @@ fn find_driver(
         let object = &catalog.objects[at];
         if object.parts.iter().all(|other| other.root() != part.root()) {
             searches.extend(unique_searches(&catalog.scratch, &object.name, &alias)?);
-        } else if driver.replace((at, alias)).is_some() {
+        } else if driver.replace((at, alias.to_string())).is_some() {
             return Ok(None);
         }
     }

@@ -120,7 +120,7 @@ impl Numberings {
             first: assigning.first,
             floor: assigning.floor,
             reader: operations.len(),
-            table: one.name,
+            table: one.name.into(),
             rowid: shape.column_sql(rowid),
             key: key.iter().map(|at| shape.column_sql(*at)).collect(),
             is_ranked,

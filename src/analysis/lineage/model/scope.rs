@@ -11,6 +11,7 @@ use super::scalars::Scalars;
 use super::value::{Collation, Lineage, Value};
 use crate::db::ROWID;
 use crate::lineage::index_types::ObjectId;
+use crate::text::name::SqlName;
 
 /// The rows of a table or a query.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +40,7 @@ pub(crate) struct ResultColumns {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Binding {
     /// Empty for the row of a trigger, whose names are `new.x` and `old.x`.
-    pub alias: String,
+    pub alias: SqlName,
     pub names: Vec<String>,
     /// One for each name; then one for the rowid, if it has one.
     pub values: Vec<Value>,
@@ -69,7 +70,7 @@ impl Binding {
     fn find(&self, table: Option<&str>, name: &str) -> Option<usize> {
         match table {
             Some(table) if self.alias.is_empty() => self.position(&format!("{table}.{name}")),
-            Some(table) if !table.eq_ignore_ascii_case(&self.alias) => None,
+            Some(table) if table != self.alias => None,
             _ => self.position(name).or_else(|| {
                 let is_rowid =
                     ROWID.iter().chain(self.hidden).any(|one| one.eq_ignore_ascii_case(name));

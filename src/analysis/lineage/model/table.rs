@@ -14,6 +14,7 @@ use crate::db::quote::ident;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, ROWID, Sql, Table};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
+use crate::text::name::SqlName;
 
 /// The columns of a unique key, each with its collation. `None` for an index with an expression or a condition.
 pub(crate) type UniqueKey = Option<Vec<(usize, String)>>;
@@ -93,10 +94,10 @@ pub enum Kind {
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Object {
     /// Its latest name.
-    pub name: String,
+    pub name: SqlName,
     pub kind: Kind,
     /// Its name before the file, if it existed.
-    pub former_name: Option<String>,
+    pub former_name: Option<SqlName>,
     pub source: Option<SourceId>,
     pub shape: Option<TableShape>,
     pub parts: Vec<Part>,
@@ -144,7 +145,7 @@ impl TableShape {
             let collation = collation.as_deref().unwrap_or(c"BINARY").to_string_lossy();
             let is_key = table.key_kind != KeyKind::Rowid && table.columns[at].key_position > 0;
             columns.push(Column {
-                name: column.name.clone(),
+                name: column.name.to_string(),
                 affinity: Affinity::of(&column.type_name, table.strict),
                 collation: collation.to_ascii_uppercase(),
                 is_generated: column.generated,
@@ -183,8 +184,7 @@ impl TableShape {
 
     /// The number of a column, also by a name of the rowid.
     pub fn position(&self, name: &str) -> Option<usize> {
-        let declared =
-            self.table.columns.iter().position(|one| one.name.eq_ignore_ascii_case(name));
+        let declared = self.table.columns.iter().position(|one| one.name == name);
         let is_rowid = || ROWID.iter().any(|one| one.eq_ignore_ascii_case(name));
         declared.or_else(|| is_rowid().then(|| self.rowid())?)
     }
@@ -239,7 +239,7 @@ impl Object {
 
     pub(crate) fn new(name: &str, kind: Kind, shape: Option<TableShape>) -> Self {
         Self {
-            name: name.to_owned(),
+            name: name.into(),
             kind,
             former_name: None,
             source: None,

@@ -73,7 +73,7 @@ impl<'a> QueryTracer<'_, 'a> {
         for binding in scope
             .bindings
             .iter()
-            .filter(|one| table.as_ref().is_none_or(|table| table.eq_ignore_ascii_case(&one.alias)))
+            .filter(|one| table.as_ref().is_none_or(|table| table == one.alias))
         {
             for (at, name) in binding.names.iter().enumerate() {
                 if table.is_some()

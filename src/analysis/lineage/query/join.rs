@@ -72,7 +72,7 @@ impl Item<'_> {
             Value { collation: value.collation.outside(), ..value }
         };
         Binding {
-            alias: self.alias.clone(),
+            alias: self.alias.clone().into(),
             names: names.clone(),
             values: (0..names.len() + usize::from(*has_rowid)).map(value).collect(),
             merged: self.using.clone(),
@@ -109,7 +109,7 @@ impl<'a> Join<'a> {
     /// The join of two tables, whose rows are `relations`.
     pub fn of_inner(inner: &InnerJoin<'a>, relations: [Relation; 2]) -> Self {
         let tables = inner.tables.iter().zip(relations);
-        let items = tables.map(|(table, rows)| Item::new(table.alias.clone(), rows)).collect();
+        let items = tables.map(|(table, rows)| Item::new(table.alias.to_string(), rows)).collect();
         Self { conditions: inner.conditions.clone(), ..Self::new(items, None) }
     }
 }

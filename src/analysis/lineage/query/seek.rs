@@ -78,10 +78,7 @@ fn sought_source<'a>(
     if defined.any(|one| unquoted(one.tbl_name.0).eq_ignore_ascii_case(&table)) {
         return None;
     }
-    let object = catalog
-        .objects
-        .iter()
-        .find(|one| !one.is_dropped && one.name.eq_ignore_ascii_case(&table))?;
+    let object = catalog.objects.iter().find(|one| !one.is_dropped && one.name == table)?;
     let shape = object.shape.as_ref()?;
     let at = shape.position(&column)?;
     let sql = "SELECT 1 FROM pragma_index_list(?1) AS list, pragma_index_xinfo(list.name) \

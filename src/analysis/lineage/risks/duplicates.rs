@@ -9,12 +9,13 @@ use super::super::syntax::resolves;
 use super::{Cause, Risk, Risks, new_risk};
 use crate::db::{DbError, Sql};
 use crate::lineage::index_types::ObjectId;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "list unique indexes";
 
 pub(super) struct UniqueIndex<'a> {
     /// Empty for the rowid.
-    pub index: String,
+    pub index: SqlName,
     /// Each has its collation.
     terms: Vec<(Term<'a>, String)>,
     /// The columns that its terms and its condition may read.
@@ -179,7 +180,7 @@ pub(super) fn unique_indexes<'a>(
     shape: &TableShape,
 ) -> Result<Vec<UniqueIndex<'a>>, DbError> {
     let rowid = |at| UniqueIndex {
-        index: String::new(),
+        index: SqlName::default(),
         terms: vec![(Term::Column(at), "BINARY".to_owned())],
         reads: vec![at],
     };
@@ -214,7 +215,7 @@ pub(super) fn unique_indexes<'a>(
             (usize::try_from(at).map_or(computed, Term::Column), collation)
         };
         keys.push(UniqueIndex {
-            index,
+            index: index.into(),
             terms: fields.into_iter().enumerate().map(term).collect(),
             reads,
         });

@@ -104,9 +104,8 @@ impl Risks {
             (catalog.objects[object].parts.clone(), catalog.objects[object].shape.clone());
         let mut risks = vec![new_risk(catalog, operation, object, Cause::Row, &parts)];
         if let (Some(name), Some(shape)) = (unique, shape) {
-            for key in unique_indexes(catalog, object, &shape)?
-                .iter()
-                .filter(|key| key.index.eq_ignore_ascii_case(name))
+            for key in
+                unique_indexes(catalog, object, &shape)?.iter().filter(|key| key.index == name)
             {
                 risks.extend(duplicate_risk(
                     catalog,
@@ -163,7 +162,7 @@ fn may_fail(
     }
     let deletes = sql.tokens().is(0, "delete");
     for name in rows.writes.iter().map(|at| &catalog.objects[*at].name) {
-        let is_parent = |key: &ForeignKey| key.parent.eq_ignore_ascii_case(name);
+        let is_parent = |key: &ForeignKey| key.parent == name;
         may_fail = may_fail
             || !deletes
                 && catalog.definition("table", name)?.is_none_or(|sql| sql.mentions(&CONSTRAINTS))

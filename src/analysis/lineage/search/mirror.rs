@@ -111,7 +111,7 @@ impl Pair<'_> {
             self.shape.position(name).is_some_and(|at| self.columns[at].as_ref() == Some(sql))
         };
         self.search.content.as_ref().is_some_and(|(table, key)| {
-            table.eq_ignore_ascii_case(&self.shape.table.name)
+            table == self.shape.table.name
                 && is_column(key, &entry.rowid)
                 && entry.values.iter().all(|(name, sql)| is_column(name, sql))
         })

@@ -33,6 +33,7 @@ use crate::db::{self, DbError};
 use crate::lineage::index_types::ObjectId;
 use crate::migration::script::{Ddl, ParsedSql};
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 
 const OTHER_TRIGGERS: &str =
     "its triggers are not known to keep one entry for each row, under the row's rowid";
@@ -90,9 +91,9 @@ pub(crate) fn find_refills(
     let mut refills = Refills::new();
     for &index in &statement.will_write {
         let object = &catalog.objects[index];
-        let is_target = object.name.eq_ignore_ascii_case(&statement.sql.clauses().table);
+        let is_target = object.name == statement.sql.clauses().table;
         if is_target
-            || object.former_name.as_ref() != Some(&object.name)
+            || object.former_name.as_deref() != Some(object.name.as_str())
             || !is_unfilled(&object.kind)
         {
             continue;
@@ -104,7 +105,7 @@ pub(crate) fn find_refills(
         };
         let (names, triggers) = Triggers::read(&catalog.scratch)?.naming(&object.name);
         let owns_all = |at: &ObjectId| {
-            let is_its = |table: String| table.eq_ignore_ascii_case(&catalog.objects[*at].name);
+            let is_its = |table: SqlName| table == catalog.objects[*at].name;
             triggers.iter().all(|sql| sql.owning_table().is_some_and(is_its))
         };
         let Some(table) = statement.will_write.iter().copied().find(owns_all) else {
@@ -138,7 +139,7 @@ pub(super) fn is_unfilled(kind: &Kind) -> bool {
 }
 
 fn drops(step: &Step, wanted_kind: &str, wanted: &str) -> bool {
-    matches!(step.ddl(), Some(Ddl::Drop { kind, name }) if kind == wanted_kind && name.eq_ignore_ascii_case(wanted))
+    matches!(step.ddl(), Some(Ddl::Drop { kind, name }) if kind == wanted_kind && name == wanted)
 }
 
 fn changes_triggers(step: &Step, index: &str, triggers: &[String]) -> bool {

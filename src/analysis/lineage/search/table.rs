@@ -131,7 +131,7 @@ impl Search {
         let tokens = sql.tokens();
         let (_, open) = tokens.qualified_name(tokens.find(tokens.all(), "into")? + 1);
         let values = tokens.close(open) + 1;
-        if !tokens.name(open + 1).eq_ignore_ascii_case(name) || !tokens.is(values, "values") {
+        if tokens.name(open + 1) != name || !tokens.is(values, "values") {
             return None;
         }
         let rows = tokens.items(values + 1..tokens.all().end);

@@ -333,7 +333,7 @@ fn is_content(
         let value = row.position(&format!("new.{name}")).and_then(|at| row.values[at].rooted());
         value.is_some_and(|lineage| lineage.sql == sql)
     };
-    table.eq_ignore_ascii_case(&catalog.objects[update.object].name)
+    table == catalog.objects[update.object].name
         && is_column(key, rowid)
         && values.iter().all(|(name, sql)| is_column(name, sql))
 }

@@ -194,11 +194,11 @@ fn finds_own_orphans(
         child.other.iter().any(|at| part.values[*at].rooted().is_none_or(|key| !key.is_safe))
     };
     let removes_rows = |step: &Step| {
-        let is_child = |name: &str| name.eq_ignore_ascii_case(&object.name);
+        let is_child = |name: &str| name == object.name;
         let all = step.effects().into_iter();
         let mut written = all.flat_map(|all| all.triggers.values().chain([&all.direct])).flatten();
         written.any(|(table, writes)| writes.deletes && is_child(table))
-            || step.dropped_table().is_some_and(is_child)
+            || step.dropped_table().is_some_and(|table| is_child(table))
             || matches!(step.ddl(), Some(Ddl::RenameTable { from, .. }) if is_child(from))
     };
     object.lasts() && object.parts.iter().any(is_moved) && !statement.later.iter().any(removes_rows)

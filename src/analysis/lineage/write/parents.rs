@@ -93,7 +93,7 @@ pub(super) fn find_references(
     for key in statement.enforced_keys(catalog)? {
         let (this, that) =
             if to_parents { (&key.child, &key.parent) } else { (&key.parent, &key.child) };
-        if !this.eq_ignore_ascii_case(&catalog.objects[object].name) {
+        if this != catalog.objects[object].name {
             continue;
         }
         let (other, other_shape) = catalog.find_table(that)?;

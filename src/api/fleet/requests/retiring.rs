@@ -35,7 +35,7 @@ impl Judge<'_> {
                 let problem = format!("line {} is no ALTER TABLE .. DROP COLUMN", statement.line);
                 return self.refuse(problem, "give --retire a file with only such statements");
             };
-            columns.push(ColumnName { table: table.clone(), column: column.clone() });
+            columns.push(ColumnName { table: table.to_string(), column: column.to_string() });
         }
 
         let conn = self.cluster.reader()?;

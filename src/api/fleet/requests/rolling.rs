@@ -35,7 +35,9 @@ impl Judge<'_> {
                     format!("reload every agent with the column first, and {WITHOUT}"),
                 );
             }
-            wanted.rolling.push(ColumnName { table: table.name, column: change.column.clone() });
+            wanted
+                .rolling
+                .push(ColumnName { table: table.name.into(), column: change.column.clone() });
         }
 
         if wanted.rolling.is_empty() {

@@ -44,7 +44,7 @@ impl Doctor<'_> {
         let steps = list_pending(&self.conn, None)?;
         for row in MigrationRow::all(&self.conn)? {
             for index in list_gone(&self.conn, &row.id)? {
-                if !steps.iter().any(|one| one.index.name.eq_ignore_ascii_case(&index.name)) {
+                if !steps.iter().any(|one| one.index.name == index.name) {
                     let what = format!("index {} of {}", index.name, index.table);
                     let problem = "gone; if that was intended, close the migration or roll it back";
                     self.findings.push(Finding::wrong(what, problem, self.command("run", &row.id)));
@@ -85,7 +85,7 @@ impl Doctor<'_> {
             let file = file.with_statements();
             for statement in file.script().into_iter().flat_map(|script| &script.statements) {
                 if let Action::Schema(ddl) = &statement.action
-                    && ddl.changed_table().is_some_and(|own| own.eq_ignore_ascii_case(table))
+                    && ddl.changed_table().is_some_and(|own| own == table)
                 {
                     changes.push(ddl.clone());
                 }

@@ -210,5 +210,9 @@ impl Receiving<'_> {
 
 /// The database refuses row `i`.
 pub(crate) fn refused_value(table: &Table, rows: &Rows, i: usize, message: String) -> RunError {
-    RunError::Value { table: table.name.clone(), key: Position(key(rows, i)).to_string(), message }
+    RunError::Value {
+        table: table.name.to_string(),
+        key: Position(key(rows, i)).to_string(),
+        message,
+    }
 }

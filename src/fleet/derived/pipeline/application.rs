@@ -98,8 +98,8 @@ fn apply(schema: &mut Vec<Definition>, change: &ResolvedChange) -> Vec<Written> 
         ResolvedChange::Index(index) if index.found == Found::Absent => {
             let (name, table) = (index.target.name.clone(), index.target.table.name.clone());
             let (kind, sql) = ("index".to_owned(), index.target.create());
-            schema.push(Definition { kind, name: name.clone(), table: table.clone(), sql });
-            vec![Written { table, index: Some(name), ..Written::default() }]
+            schema.push(Definition { kind, name: name.clone(), table: table.to_string(), sql });
+            vec![Written { table, index: Some(name.into()), ..Written::default() }]
         }
         ResolvedChange::Values(subject) => {
             let Some(target) = subject.as_column() else { return Vec::new() };
@@ -115,8 +115,8 @@ fn apply(schema: &mut Vec<Definition>, change: &ResolvedChange) -> Vec<Written> 
 
 /// The column, and what the application's triggers write with it.
 fn written_by(target: &Target) -> Vec<Written> {
-    let update = |table: &String, column: &String| Written {
-        table: table.clone(),
+    let update = |table: &str, column: &String| Written {
+        table: table.into(),
         rows: TableWrites { updates: [column.clone()].into(), ..TableWrites::default() },
         index: None,
     };
@@ -126,7 +126,7 @@ fn written_by(target: &Target) -> Vec<Written> {
         let is_updated = |table: &&String| trigger.updates.iter().any(|one| one.table == **table);
         written.extend(trigger.writes.iter().filter(|table| !is_updated(table)).map(|table| {
             let rows = TableWrites { inserts: true, ..TableWrites::default() };
-            Written { table: table.clone(), rows, index: None }
+            Written { table: table.clone().into(), rows, index: None }
         }));
     }
     written

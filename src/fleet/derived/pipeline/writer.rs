@@ -306,7 +306,7 @@ impl<'w> Writer<'w> {
         let skips = self.subject.as_column().and_then(Target::skipping);
         if let (Some(row), None) = (rows.first(), &skips) {
             let key = row.through.key(session.conn(), table)?.to_string();
-            return Err(RunError::Row { table: table.name.clone(), key, message });
+            return Err(RunError::Row { table: table.name.to_string(), key, message });
         }
         let schema = session.schema_version();
         session.transact_change(&mut self.changes[0], |conn, change| {

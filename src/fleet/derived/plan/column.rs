@@ -107,7 +107,7 @@ pub(super) fn plan_column(
     hints.extend(sample.find_obstacle(target)?.map(|one| target.describe_obstacle(&one)));
     let plan = ChangePlan {
         examples,
-        table: target.table.name.clone(),
+        table: target.table.name.to_string(),
         column: target.column.clone(),
         column_exists,
         replicated,
@@ -170,7 +170,7 @@ impl Sample {
         let (what, table) = ("prepare the plan's sample", &target.table);
         let cr = target.layout.crsqlite();
         let scratch = Scratch::like(conn)?;
-        let mut tables = vec![table.name.clone()];
+        let mut tables = vec![table.name.to_string()];
         let sites = ["crsql_site_id", "crsql_db_versions"];
         if cr.is_some() {
             let its = ["clock", "pks"].map(|suffix| format!("{}__crsql_{suffix}", table.name));

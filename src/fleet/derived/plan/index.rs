@@ -95,7 +95,7 @@ fn cost_of_sample(
     // As the table is now: the target has the columns that are still to be added.
     let table = Table::read_to_index(conn, &target.table.name)?;
     let mut scratch = Scratch::like(conn)?;
-    scratch.imitate(conn, std::slice::from_ref(&table.name))?;
+    scratch.imitate(conn, &[table.name.to_string()])?;
     let copied = scratch.sample(conn, (&table, None), rows, sample_rows)?;
     for column in planned.iter().filter(|column| table.column(&column.column).is_none()) {
         let (name, table) = (ident(&column.column), table.sql());
@@ -153,7 +153,7 @@ pub(super) fn plan_index(
     Ok(IndexPlan {
         position: index,
         name: target.name.clone(),
-        table: target.table.name.clone(),
+        table: target.table.name.to_string(),
         sql: one_line(&target.create()),
         exists,
         replicated: resolved.replicated,

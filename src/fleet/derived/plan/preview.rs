@@ -31,8 +31,14 @@ pub struct Example {
 pub(super) fn examples(sample: &Connection, target: &Target) -> Result<Vec<Example>, DbError> {
     let what = "preview some rows";
     let (table, column) = (&target.table, target.column_sql());
-    let mut names: Vec<&String> = table.key.iter().map(|key| &key.name).collect();
-    names.extend(target.sources.iter().filter(|name| table.key.iter().all(|k| k.name != **name)));
+    let mut names: Vec<&str> = table.key.iter().map(|key| key.name.as_str()).collect();
+    names.extend(
+        target
+            .sources
+            .iter()
+            .map(String::as_str)
+            .filter(|name| table.key.iter().all(|k| k.name != **name)),
+    );
     let derives = Target { strategy: crate::job::state::Strategy::Derive, ..target.clone() };
     let open = if target.overwrite { "1".to_owned() } else { target.is_empty(&column) };
     let candidates = format!(
@@ -47,7 +53,7 @@ pub(super) fn examples(sample: &Connection, target: &Target) -> Result<Vec<Examp
         let mut cells = names
             .iter()
             .zip(terms + 1..)
-            .map(|(name, at)| Ok::<_, rusqlite::Error>(((*name).clone(), shown(row.get(at)?))));
+            .map(|(name, at)| Ok::<_, rusqlite::Error>(((*name).to_owned(), shown(row.get(at)?))));
         let key = cells.by_ref().take(table.key.len()).collect::<Result<_, _>>()?;
         let (sources, before) = (cells.collect::<Result<_, _>>()?, shown(row.get(terms)?));
         Ok((Position::from_row(row, terms)?, Example { key, sources, before, after: Value::Null }))

@@ -66,7 +66,7 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
                     (ident(&change.column), migration.column_constraints(index));
                 let definition = generated
                     .unwrap_or_else(|| format!("{name} {}{constraints}", change.type_name));
-                let column = (&change.column, definition.trim_end());
+                let column = (change.column.as_str(), definition.trim_end());
                 add_column(&conn, &mut statements, &table, column, corrosion)?;
             }
             Change::OrSet(change) => {
@@ -75,7 +75,7 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
             Change::Index(change) => {
                 let resolved = resolve_index(&conn, At(migration, index), change)?;
                 statements.push(SchemaStatement {
-                    table: resolved.target.table.name.clone(),
+                    table: resolved.target.table.name.to_string(),
                     sql: format!("{};\n", one_line(&resolved.target.create())),
                     exists: resolved.found == Found::Same,
                 });
@@ -140,14 +140,14 @@ fn check_agent_accepts(
 fn fit_indexes(conn: &Connection, statements: &mut [SchemaStatement]) -> Result<(), DbError> {
     let known = list_lines(conn)?;
     let own: Vec<_> = statements.iter().flat_map(|one| CreateIndex::parse_all(&one.sql)).collect();
-    let is_same = |a: &CreateIndex, b: &CreateIndex| a.name.eq_ignore_ascii_case(&b.name);
+    let is_same = |a: &CreateIndex, b: &CreateIndex| a.name == b.name;
     let print = |IndexLine { index, is_comment }: &IndexLine| {
         if *is_comment { index.as_comment() } else { format!("{};\n", index.sql) }
     };
     for statement in statements {
         let Some(index) = CreateIndex::parse(&statement.sql) else {
             let others = known.iter().filter(|line| {
-                line.index.table.eq_ignore_ascii_case(&statement.table)
+                line.index.table == statement.table
                     && !own.iter().any(|index| is_same(index, &line.index))
             });
             let others: String = others.map(print).collect();
@@ -166,7 +166,7 @@ pub(super) fn add_column(
     conn: &Connection,
     statements: &mut Vec<SchemaStatement>,
     table: &Table,
-    (column, definition): (&String, &str),
+    (column, definition): (&str, &str),
     corrosion: bool,
 ) -> Result<(), DbError> {
     // A schema file has each table once, with all of its columns.
@@ -185,13 +185,13 @@ pub(super) fn add_column(
         format!("ALTER TABLE {} ADD COLUMN {definition};\n", table.sql())
     };
     let exists = exists && before.is_none_or(|before| before.exists);
-    let statement = SchemaStatement { table: table.name.clone(), sql, exists };
+    let statement = SchemaStatement { table: table.name.to_string(), sql, exists };
     statements.insert(known.unwrap_or(statements.len()), statement);
     Ok(())
 }
 
 /// `sql` with these names without quotes, if they need none: an agent takes a quoted key for another column.
-fn bare<'n>(conn: &Connection, sql: &str, names: impl IntoIterator<Item = &'n String>) -> String {
+fn bare<'n>(conn: &Connection, sql: &str, names: impl IntoIterator<Item = &'n str>) -> String {
     let plain = names.into_iter().filter(|name| is_bare_name(conn, name));
     plain.fold(sql.to_owned(), |sql, name| sql.replace(&ident(name), name))
 }
@@ -209,8 +209,8 @@ fn set(
     ];
     Ok(made.map(|(name, mut sql)| {
         if corrosion {
-            let keys = table.key.iter().map(|key| &key.name);
-            sql = bare(conn, &sql, keys.chain([&change.adds, &change.removes]));
+            let keys = table.key.iter().map(|key| key.name.as_str());
+            sql = bare(conn, &sql, keys.chain([&*change.adds, &change.removes]));
         } else if replicated {
             let by_hand = "with cr-sqlite alone (a Corrosion agent does it itself)";
             let _ = writeln!(sql, "-- {by_hand}: SELECT crsql_as_crr({});", text(name));

@@ -9,6 +9,7 @@ use crate::job::error::{Result, RunError};
 use crate::migration::script::crsql::Control;
 use crate::migration::script::{Action, Ddl, Statement};
 use crate::migration::{Migration, Script};
+use crate::text::name::SqlName;
 
 /// The replicated tables and indexes that `script` creates, and the columns that it adds.
 pub(super) fn statements(
@@ -17,7 +18,7 @@ pub(super) fn statements(
     corrosion: bool,
 ) -> Result<Vec<SchemaStatement>> {
     let calls = script.statements.iter().flat_map(Statement::control_calls);
-    let made: Vec<String> =
+    let made: Vec<SqlName> =
         calls.filter(|call| call.control == Control::AsCrr).map(|call| call.table).collect();
 
     let mut all: Vec<SchemaStatement> = Vec::new();
@@ -26,10 +27,10 @@ pub(super) fn statements(
         let table = match ddl {
             Ddl::Create { kind, name } if kind == "table" => Some(name.clone()),
             Ddl::Create { kind, .. } if kind == "index" => statement.text.owning_table(),
-            other => other.changed_table().map(str::to_owned),
+            other => other.changed_table().cloned(),
         };
         let Some(table) = table else { continue };
-        let is_it = |name: &String| name.eq_ignore_ascii_case(&table);
+        let is_it = |name: &SqlName| name == table;
         if !made.iter().any(is_it) && !CrTable::exists(conn, &table)? {
             continue;
         }
@@ -37,7 +38,11 @@ pub(super) fn statements(
         match (ddl, statement.added_column()) {
             (Ddl::Create { kind, name }, _) => {
                 let exists = db::definition(conn, kind, name)?.is_some();
-                all.push(SchemaStatement { table, sql: format!("{};\n", statement.text), exists });
+                all.push(SchemaStatement {
+                    table: table.into(),
+                    sql: format!("{};\n", statement.text),
+                    exists,
+                });
             }
             (Ddl::AddColumn { column, .. }, Some(definition)) => {
                 let created = all.iter_mut().find(|one| one.creates(&table));

@@ -113,7 +113,7 @@ pub(super) fn plan_set(
     let costs =
         costs.map(|(way, trial)| Cost { chosen: way == Way::Derive, ..scale.cost(way, trial) });
     Ok(ChangePlan {
-        table: target.table.name.clone(),
+        table: target.table.name.to_string(),
         column: target.name().to_owned(),
         column_exists: true,
         replicated,
@@ -196,7 +196,7 @@ fn look(conn: &Connection, target: &SetTarget, rows: u64, most: u64) -> Result<F
 fn prepare(conn: &Connection, target: &SetTarget) -> Result<(Scratch, u64)> {
     let (tables, replicated) = (target.tables, target.is_replicated());
     let (scratch, what) = (Scratch::like(conn)?, "make our tables beside the plan's sample");
-    let mut sources = vec![target.table.name.clone()];
+    let mut sources = vec![target.table.name.to_string()];
     if let OldForm::Rows { table, .. } = &target.old {
         sources.push(table.clone());
     }

@@ -96,7 +96,7 @@ impl Sums {
         self.values += proof.digest;
         self.sources = self.sources.wrapping_add(sources);
         self.report.changes.push(ChangeDigest {
-            table: subject.table().name.clone(),
+            table: subject.table().name.to_string(),
             column: subject.name().to_owned(),
             shape: subject.shape(),
             rows: proof.digest.rows,

@@ -208,7 +208,7 @@ impl VerifyReport {
         self.rows_skipped += proof.skipped;
         self.examples.extend(examples.iter().map(|key| format!("{table}: {key}")));
         self.changes.push(ChangeVerdict {
-            table: table.clone(),
+            table: table.to_string(),
             column: subject.name().to_owned(),
             rows_compared: proof.digest.rows,
             rows_different: proof.unverified,
@@ -228,7 +228,7 @@ impl VerifyReport {
         let problem = proof.problem(target);
         let index = IndexVerdict { entries: proof.entries, integrity, problem };
         self.changes.push(ChangeVerdict {
-            table: table.clone(),
+            table: table.to_string(),
             column: target.name.clone(),
             rows_compared: proof.rows,
             rows_different: proof.unverified(),

@@ -217,7 +217,7 @@ impl Walk<'_> {
         };
         let shown = rows.into_iter().map(|(key, verdict)| {
             Ok(Difference {
-                table: self.subject().table().name.clone(),
+                table: self.subject().table().name.to_string(),
                 column: self.subject().name().to_owned(),
                 key: key.iter().map(to_json).collect(),
                 verdict,

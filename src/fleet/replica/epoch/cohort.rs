@@ -110,7 +110,7 @@ impl Cohort {
 /// Whether `object` could be a row of the set's table.
 pub(super) fn fits(set: &EpochSet, object: &ObjectKey) -> bool {
     let table = &set.target.table;
-    table.name.eq_ignore_ascii_case(&object.table)
+    table.name == object.table
         && table.key.len() == object.key.len()
         && !object.values().contains(&Datum::Null)
 }

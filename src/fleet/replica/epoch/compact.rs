@@ -158,12 +158,12 @@ fn statements(
     table: &Table,
 ) -> Result<(Vec<String>, String, Vec<String>), DbError> {
     let keys = table.key.len();
-    let mut columns: Vec<String> = table.key.iter().map(|key| key.name.clone()).collect();
+    let mut columns: Vec<String> = table.key.iter().map(|key| key.name.to_string()).collect();
     match &set.target.old {
         OldForm::Column { column, .. } => columns.push(column.clone()),
         OldForm::Rows { .. } => {
             let rest = table.stored_columns();
-            let rest = rest.map(|column| column.name.clone());
+            let rest = rest.map(|column| column.name.to_string());
             columns.extend(rest.filter(|name| !table.key.iter().any(|key| key.name == *name)));
         }
     }

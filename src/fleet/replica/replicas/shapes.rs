@@ -11,12 +11,12 @@ pub(crate) fn shape_of(subject: &Subject, shipped: bool) -> Shape {
     let table = subject.table();
 
     let key = |key: &KeyColumn| KeyShape {
-        name: key.name.clone(),
+        name: key.name.to_string(),
         type_name: table.column(&key.name).map_or(String::new(), |c| c.type_name.clone()),
         collation: key.collation.clone(),
     };
     Shape {
-        table: table.name.clone(),
+        table: table.name.to_string(),
         column: subject.name().to_owned(),
         type_name: subject.form().to_owned(),
         strict: table.strict,

@@ -27,7 +27,7 @@ pub fn list_gone(conn: &Connection, id: &str) -> Result<Vec<CreateIndex>, DbErro
     let builds = list_builds(conn)?;
     let mut gone = Vec::new();
     for index in created_indexes(own) {
-        let last = builds.iter().find(|build| build.name.eq_ignore_ascii_case(&index.name));
+        let last = builds.iter().find(|build| build.name == index.name);
         let Some(last) = last.filter(|build| build.migration == id) else { continue };
         if !Objects::indexes(conn).named(&index.name).exists()?
             && is_agents_table(conn, &index.table)?
@@ -62,7 +62,7 @@ fn statements(row: &MigrationRow) -> Vec<Statement> {
 
 fn drops_index(statement: &Statement, index: &str) -> bool {
     matches!(&statement.action, Action::Schema(Ddl::Drop { kind, name })
-        if kind == "index" && name.eq_ignore_ascii_case(index))
+        if kind == "index" && name == index)
 }
 
 /// The indexes that a file creates and does not drop again.

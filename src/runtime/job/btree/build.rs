@@ -105,7 +105,7 @@ pub fn build_recorded(
 
 fn discard_unfinished(job: &mut Job<'_>, indexes: &[NewIndex]) -> Result<()> {
     for index in indexes {
-        remove::discard(job, &|holder| holder.name.eq_ignore_ascii_case(&index.name))?;
+        remove::discard(job, &|holder| holder.name == index.name)?;
     }
     Ok(())
 }
@@ -141,9 +141,9 @@ fn build_until_equal(
         let index = &definitions[flawed];
         match flaw {
             Flaw::Rounded | Flaw::MissesRows => {
-                let asked = indexes.iter().find(|one| one.name.eq_ignore_ascii_case(&index.name));
+                let asked = indexes.iter().find(|one| one.name == index.name);
                 let asked = asked.expect("each definition comes from one of the indexes");
-                remove::discard(job, &|holder| holder.name == index.name)?;
+                remove::discard(job, &|holder| holder.name.as_str() == index.name)?;
                 let cause = if flaw == Flaw::Rounded { HAS_ROUNDED } else { MISSES_ROWS };
                 let estimate = announce_lock(job, asked, cause)?;
                 run_statement(job, asked, estimate, record)?;
@@ -171,7 +171,7 @@ fn build_until_equal(
             "index {} differs from its table: it is built again",
             ident(&index.name)
         ));
-        remove::discard(job, &|holder| holder.name == index.name)?;
+        remove::discard(job, &|holder| holder.name.as_str() == index.name)?;
     }
     Ok(())
 }
@@ -183,7 +183,7 @@ fn begin(
     writers: Writers,
     record: Record<'_>,
 ) -> Result<Option<(Definition, Holder)>> {
-    let is_its = |holder: &Holder| holder.name.eq_ignore_ascii_case(&index.name);
+    let is_its = |holder: &Holder| holder.name == index.name;
     if db::definition(job.conn(), "index", &index.name)?.is_some() {
         // The caller has not seen an index that somebody else has just created.
         if job.session.schema_changed()? {
@@ -617,7 +617,7 @@ fn publish(conn: &Connection, index: &Definition, holder: &mut Holder) -> Result
     let (name, sql) = (index.name.clone(), Some(index.sql.clone()));
     schema::write_last(
         conn,
-        &[table, Object { name, table: index.table.name.clone(), sql, ..entries }],
+        &[table, Object { name: name.into(), table: index.table.name.clone(), sql, ..entries }],
     )?;
     if Layout::read(conn, &index.name)? != held {
         return Err(index.problem(

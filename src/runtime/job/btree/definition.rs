@@ -121,7 +121,7 @@ impl Definition {
             None
         };
         Ok(Some(Self {
-            name: stored.name,
+            name: stored.name.into(),
             encoding,
             stored: reader,
             reads,
@@ -404,7 +404,7 @@ impl Definition {
     }
 
     pub fn problem(&self, problem: String) -> RunError {
-        RunError::Index { index: self.name.clone(), table: self.table.name.clone(), problem }
+        RunError::Index { index: self.name.clone(), table: self.table.name.to_string(), problem }
     }
 }
 

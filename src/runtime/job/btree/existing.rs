@@ -51,7 +51,7 @@ impl<'e> ExistingIndex<'e> {
     pub fn read(job: &Job<'_>, name: &'e str, twin: NewIndex) -> Result<Self> {
         let layout = Layout::read(job.conn(), name)?;
         let definition = define(job, &twin)?.filter(|one| layout.as_ref() == Some(&one.layout));
-        Ok(Self { name, table: twin.table, definition })
+        Ok(Self { name, table: twin.table.into(), definition })
     }
 }
 
@@ -78,7 +78,7 @@ pub fn judge_existing(job: &mut Job<'_>, indexes: &[ExistingIndex<'_>]) -> Resul
         let findings = findings.transpose()?;
         // The index of another table does not show what this one stores.
         let may_round = findings.is_none_or(|findings| findings.has_large_reals)
-            || !Object::existing(conn, name)?.table.eq_ignore_ascii_case(table);
+            || Object::existing(conn, name)?.table != table;
         let judgement = match findings {
             _ if may_round && indexes_rounded_integer(conn, name, table)? => {
                 Judgement::HasRoundedInteger

@@ -19,6 +19,7 @@ use crate::job::pace::{Batch, BatchKind};
 use crate::job::pool::share;
 use crate::job::readers::Readers;
 use crate::pages::{Pruning, find_plain};
+use crate::text::name::SqlName;
 
 /// A planned step reads only interior pages under the lock. So it may free this many times the pages
 /// that a `DROP` may: of a table, and of all its indexes, which then need no [holder](super::holder).
@@ -118,7 +119,7 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
 /// The b-trees of a table that are freed whole, in the transaction that drops it.
 #[derive(Default)]
 pub(super) struct WholeTrees {
-    plans: Vec<(String, Pruning)>,
+    plans: Vec<(SqlName, Pruning)>,
     /// Precedes the snapshots of the plans; `None` if there are none.
     mark: Option<WalMark>,
     _pinned: Option<File>,

@@ -18,6 +18,7 @@ use super::schema::{self, Object};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::track;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "record the state of an index";
 const STATE: &str = "_dotfill_btrees";
@@ -38,7 +39,7 @@ words! {
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
     pub n: i64,
-    pub name: String,
+    pub name: SqlName,
     pub digest: String,
     pub stage: Stage,
     pub has_nulls: bool,
@@ -72,7 +73,7 @@ impl Holder {
         let insert = "INSERT INTO _dotfill_btrees VALUES (NULL, ?1, ?2, ?3, ?4, x'', 0)";
         conn.run(WHAT, insert, (id, name, digest, stage))?;
         let (name, digest) = (name.to_owned(), digest.to_owned());
-        Ok(Self { n: conn.last_insert_rowid(), name, digest, stage, has_nulls: false })
+        Ok(Self { n: conn.last_insert_rowid(), name: name.into(), digest, stage, has_nulls: false })
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
@@ -174,7 +175,7 @@ pub fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
 
 /// Whether the migration `id` has begun to build the index `name` in batches.
 pub fn is_building(conn: &Connection, id: &str, name: &str) -> Result<bool, DbError> {
-    let is_it = |one: &Holder| one.stage != Stage::Dropping && one.name.eq_ignore_ascii_case(name);
+    let is_it = |one: &Holder| one.stage != Stage::Dropping && one.name == name;
     Ok(Holder::all(conn, id)?.iter().any(is_it))
 }
 

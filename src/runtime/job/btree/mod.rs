@@ -16,6 +16,8 @@
 //! load continues after the last entry of the b-tree. `n` names the table `_dotfill_btree_<n>`, its
 //! index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
 
+use crate::text::name::SqlName;
+
 mod batch;
 mod build;
 mod compare;
@@ -93,8 +95,8 @@ impl Method {
 /// An index to build.
 #[derive(Debug, Clone)]
 pub struct NewIndex {
-    pub name: String,
-    pub table: String,
+    pub name: SqlName,
+    pub table: SqlName,
     /// The whole `CREATE INDEX` statement, with that name and table.
     pub sql: String,
 }

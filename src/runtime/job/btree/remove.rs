@@ -236,7 +236,7 @@ impl Large {
                     has_nulls.then(|| count_pages(job.conn(), name, spare_pages)).transpose()?;
                 match pages.filter(|pages| *pages < spare_pages) {
                     Some(pages) => spare_pages -= pages,
-                    None => found.push(Self { name: name.clone(), layout, has_nulls, mark }),
+                    None => found.push(Self { name: name.to_string(), layout, has_nulls, mark }),
                 }
             }
         }

@@ -53,12 +53,12 @@ impl Hidden {
     const REMOVE_LAST: &str = "DELETE FROM main.sqlite_schema WHERE name = '_dotfill_last'";
 
     /// Hides `tables` with their indexes. `None` with `auto_vacuum`, which could move their root pages.
-    pub fn begin(conn: &Connection, tables: &HashSet<&String>) -> Result<Option<Self>, DbError> {
+    pub fn begin(conn: &Connection, tables: &HashSet<&str>) -> Result<Option<Self>, DbError> {
         if conn.setting::<i64>("auto_vacuum")? != 0 {
             return Ok(None);
         }
         let (mut hidden, mut objects) = (Self(Vec::new()), Objects::of(conn).all()?);
-        objects.retain(|one| tables.contains(&one.table));
+        objects.retain(|one| tables.contains(one.table.as_str()));
         hidden.write(conn, &[], objects).map(|()| Some(hidden))
     }
 

@@ -29,8 +29,7 @@ fn database(sql: &str) -> Connection {
 
 fn define(conn: &Connection, terms: &str) -> Option<Definition> {
     let sql = format!("CREATE INDEX i ON t {terms}");
-    Definition::read(conn, &NewIndex { name: "i".to_owned(), table: "t".to_owned(), sql })
-        .expect(terms)
+    Definition::read(conn, &NewIndex { name: "i".into(), table: "t".into(), sql }).expect(terms)
 }
 
 fn scanned_as(form: Form, conn: &Connection, index: &Definition) -> Vec<Vec<u8>> {

@@ -58,7 +58,7 @@ impl Index {
             )
         };
         Ok(Self {
-            name: index.name.clone(),
+            name: index.name.to_string(),
             is_unique: form.as_ref().is_none_or(|form| form.is_unique),
             terms: columns.into_iter().enumerate().map(term).collect(),
             condition: form.as_ref().and_then(|form| form.condition).map(str::to_owned),
@@ -85,7 +85,7 @@ impl Index {
             self.condition.as_ref().map_or(String::new(), |sql| format!(" WHERE {sql}"));
         let (quoted, terms) = ((ident(name), ident(table)), list(self.terms.iter().map(term)));
         let sql = format!("CREATE INDEX {} ON {} ({terms}){condition}", quoted.0, quoted.1);
-        NewIndex { name: name.to_owned(), table: table.to_owned(), sql }
+        NewIndex { name: name.into(), table: table.into(), sql }
     }
 }
 

@@ -39,7 +39,12 @@ impl ValueGuard {
             chain(tests.iter().map(|(column, test)| is_blob_sql(&ident(column), test)), " OR ")
         });
         let check = job.session.value_guard.as_ref().map(|guard| guard.check.clone());
-        Ok(Some(Self { index: index.name.clone(), table, has_blob, versions: check.zip(computed) }))
+        Ok(Some(Self {
+            index: index.name.to_string(),
+            table,
+            has_blob,
+            versions: check.zip(computed),
+        }))
     }
 
     /// Checks the rows whose positions the query `rows` selects, or else all.
@@ -59,7 +64,7 @@ impl ValueGuard {
                 let row = shown(&Position(found).key(conn, &self.table)?.to_string());
                 let problem = format!("row ({row}) gives LIKE or GLOB {MATCHED_BLOB}");
                 let (index, table) = (self.index.clone(), self.table.name.clone());
-                return Err(RunError::Index { index, table, problem });
+                return Err(RunError::Index { index, table: table.into(), problem });
             }
         }
         self.versions.as_ref().map_or(Ok(()), |(check, index)| check.check(conn, index, &condition))

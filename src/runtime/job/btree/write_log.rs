@@ -77,7 +77,7 @@ pub(super) fn triggers(
         .iter()
         .map(|term| format!("OLD.{0} IS NEW.{0}{1}", term.sql, term.collate)));
     let has_hidden_key = table.key_kind == KeyKind::Rowid;
-    let key = table.key.iter().map(|key| key.name.clone()).filter(|_| !has_hidden_key);
+    let key = table.key.iter().map(|key| key.name.to_string()).filter(|_| !has_hidden_key);
     let update = table.update_of(&index.reads.iter().cloned().chain(key).collect::<Vec<_>>());
     // A statement may also set a hidden rowid.
     let with_rowid = |event: &str| match event.split_once("UPDATE OF ").filter(|_| has_hidden_key) {
@@ -143,7 +143,7 @@ impl<'l> WriteLog<'l> {
         let applied = format!("FROM {} WHERE rowid <= {last}", self.name);
         let key = table.scan.over('k').columns();
         let old = table.stored_columns().filter_map(|column| {
-            reads.iter().position(|name| *name == column.name).map(|at| format!("v{at}"))
+            reads.iter().position(|name| *name == column.name.as_str()).map(|at| format!("v{at}"))
         });
         let image = list([key.clone()].into_iter().chain(old));
         watch.note_removed(conn, 0, &format!("SELECT {image} {applied} AND is_old"))?;

@@ -46,7 +46,7 @@ pub fn schema(conn: &Connection, id: &str) -> Result<String, DbError> {
     for change in ChangeRow::of(conn, id)? {
         for name in names(conn, change)? {
             let mut objects = Objects::of(conn).on_table(&name).all()?;
-            objects.sort_by(|a, b| (&a.kind, &a.name).cmp(&(&b.kind, &b.name)));
+            objects.sort_by(|a, b| (&a.kind, a.name.as_str()).cmp(&(&b.kind, b.name.as_str())));
             for object in &objects {
                 for text in [object.kind.as_str(), object.name.as_str(), object.definition()] {
                     hasher.update(&(text.len() as u64).to_le_bytes());

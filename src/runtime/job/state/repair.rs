@@ -75,7 +75,7 @@ impl Damage {
         let own = Objects::of(conn).prefixed("_dotfill_").not_prefixed("_dotfill_kept_");
         let own = own.kinds(&["table", "view", "trigger"]).all()?;
         let mut objects: Vec<_> =
-            own.into_iter().map(|object| (object.kind, object.name)).collect();
+            own.into_iter().map(|object| (object.kind, object.name.to_string())).collect();
         objects.sort_by_key(|(kind, _)| kind == "table");
         objects.retain(|(kind, name)| crate::job::standing::is_own_object(kind, name));
         if objects.is_empty() {

@@ -48,7 +48,8 @@ impl LoggedTable {
     #[must_use]
     pub fn of_cells(table: &Table, columns: &[String]) -> Self {
         let wanted = table.with_bases(columns);
-        let stored = table.stored_columns().filter(|column| wanted.contains(&column.name));
+        let stored =
+            table.stored_columns().filter(|column| wanted.iter().any(|name| name == column.name));
         let linking = stored.map(|column| ident(&column.name)).collect();
         Self { table: table.clone(), linking, log: super::Log::None }
     }

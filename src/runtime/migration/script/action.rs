@@ -3,6 +3,7 @@
 use super::attach::{self, Attachment};
 use super::pragma::Pragmas;
 use super::transactions::{Control, RolledBack};
+use crate::text::name::SqlName;
 use crate::text::tokens::{Span, Tokens};
 
 /// What a statement does.
@@ -53,38 +54,38 @@ pub enum Ddl {
     /// `kind` is `table`, `index`, `view` or `trigger`.
     Create {
         kind: String,
-        name: String,
+        name: SqlName,
     },
     Drop {
         kind: String,
-        name: String,
+        name: SqlName,
     },
     AddColumn {
-        table: String,
-        column: String,
+        table: SqlName,
+        column: SqlName,
     },
     DropColumn {
-        table: String,
-        column: String,
+        table: SqlName,
+        column: SqlName,
     },
     RenameTable {
-        from: String,
-        to: String,
+        from: SqlName,
+        to: SqlName,
     },
     RenameColumn {
-        table: String,
-        from: String,
-        to: String,
+        table: SqlName,
+        from: SqlName,
+        to: SqlName,
     },
     /// Any other `ALTER TABLE`.
     Alter {
-        table: String,
+        table: SqlName,
     },
 }
 
 impl Ddl {
     /// The existing table that it alters or drops.
-    pub fn changed_table(&self) -> Option<&str> {
+    pub fn changed_table(&self) -> Option<&SqlName> {
         match self {
             Self::AddColumn { table, .. } | Self::Alter { table } => Some(table),
             _ => self.removes_from(),
@@ -92,7 +93,7 @@ impl Ddl {
     }
 
     /// The table that loses a name by it: its own, or a column's.
-    pub fn removes_from(&self) -> Option<&str> {
+    pub fn removes_from(&self) -> Option<&SqlName> {
         match self {
             Self::Drop { kind, name } if kind == "table" => Some(name),
             Self::DropColumn { table, .. }
@@ -116,23 +117,21 @@ impl Ddl {
 /// The renaming of a table, or of a column of `table`.
 #[derive(Debug)]
 pub struct Rename {
-    pub table: Option<String>,
-    pub from: String,
-    pub to: String,
+    pub table: Option<SqlName>,
+    pub from: SqlName,
+    pub to: SqlName,
 }
 
 impl Rename {
-    pub fn apply_to_table(&self, name: &mut String) {
-        if self.table.is_none() && name.eq_ignore_ascii_case(&self.from) {
+    pub fn apply_to_table(&self, name: &mut SqlName) {
+        if self.table.is_none() && *name == self.from {
             name.clone_from(&self.to);
         }
     }
 
     pub fn apply_to_column(&self, table: &str, name: &mut String) {
-        if self.table.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(table))
-            && name.eq_ignore_ascii_case(&self.from)
-        {
-            name.clone_from(&self.to);
+        if self.table.as_ref().is_some_and(|own| own == table) && *name == self.from {
+            *name = self.to.to_string();
         }
     }
 }

@@ -2,6 +2,7 @@
 //! tables it makes replicated or alters.
 
 use super::{Action, Ddl, Statement};
+use crate::text::name::SqlName;
 use crate::text::tokens::Span;
 
 /// The functions of the extension that a file may call, besides those of [`Control`].
@@ -32,7 +33,7 @@ words! {
 pub struct ControlCall {
     pub control: Control,
     /// Empty for [`Control::Finalize`].
-    pub table: String,
+    pub table: SqlName,
     /// The call as it is written.
     pub sql: String,
 }
@@ -56,7 +57,7 @@ impl Statement {
         let tokens = self.text.tokens();
         let names_it = |at: usize| {
             tokens.is_any(at, "from join into")
-                && tokens.qualified_name(at + 1).0.eq_ignore_ascii_case("crsql_changes")
+                && tokens.qualified_name(at + 1).0 == "crsql_changes"
         };
         matches!(self.action, Action::Rows | Action::Other) && tokens.all().any(names_it)
     }
@@ -82,7 +83,7 @@ impl Statement {
             let names_schema = arguments.len() > 1 && control != Control::AsOrdered;
             let table = match arguments.get(usize::from(names_schema)) {
                 Some(argument) => tokens.name(argument.start),
-                None => (control == Control::Finalize).then(String::new)?,
+                None => (control == Control::Finalize).then(SqlName::default)?,
             };
             let sql = tokens.text(item.start..end).to_owned();
             is_plain.then_some(ControlCall { control, table, sql })

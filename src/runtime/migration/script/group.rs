@@ -299,7 +299,7 @@ fn drops_of_temporary_objects(statements: &[Statement]) -> Vec<Statement> {
                 left.push((kind, name));
             }
             Action::Schema(Ddl::Drop { kind, name }) => {
-                left.retain(|object| object.0 != kind || !object.1.eq_ignore_ascii_case(name));
+                left.retain(|object| object.0 != kind || object.1 != name);
             }
             Action::Schema(Ddl::RenameTable { to, .. }) => left.push(("table", to)),
             Action::Rows if statement.text.tokens().is(0, "create") => {
@@ -313,7 +313,7 @@ fn drops_of_temporary_objects(statements: &[Statement]) -> Vec<Statement> {
         let quoted = name.replace('"', "\"\"");
         let text = ParsedSql::new(format!("DROP {kind} IF EXISTS temp.\"{quoted}\""));
         let digest = super::digest(&text.tokens(), text.tokens().all());
-        let action = Action::Schema(Ddl::Drop { kind: kind.to_owned(), name: name.to_owned() });
+        let action = Action::Schema(Ddl::Drop { kind: kind.to_owned(), name: name.into() });
         Statement { text, action, digest, temporary: Temporary::Target, ..last.clone() }
     };
     left.into_iter().rev().map(drop).collect()

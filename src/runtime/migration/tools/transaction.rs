@@ -57,5 +57,7 @@ fn sets_keys_before_commit(sql: &str) -> bool {
     let commits =
         |at: &usize| tokens.is(*at, "commit") || tokens.skip(*at, "end transaction") > *at;
     let mut starts = tokens.all().filter(begins_statement).take_while(|at| !commits(at));
-    starts.any(|at| tokens.is(at, "pragma") && tokens.qualified_name(at + 1).0 == "foreign_keys")
+    starts.any(|at| {
+        tokens.is(at, "pragma") && tokens.qualified_name(at + 1).0.as_str() == "foreign_keys"
+    })
 }

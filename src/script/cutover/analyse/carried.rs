@@ -12,6 +12,7 @@ use crate::reversible::file_undone_by;
 use crate::runner::derived::list_followed;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::Carried;
+use crate::text::name::SqlName;
 
 impl Survey {
     /// The columns whose table keeps its name and their sources, and whose rows keep their keys and
@@ -31,7 +32,8 @@ impl Survey {
             let is_own = |table: &str| table.eq_ignore_ascii_case(&change.table);
             // A way back may drop a table unread, and give it its former b-tree.
             let mut dropped = steps.iter().filter_map(Step::dropped_table);
-            if !(replaced.iter().copied().any(is_own) || way_back.is_some() && dropped.any(is_own))
+            if !(replaced.iter().copied().any(is_own)
+                || way_back.is_some() && dropped.any(|table| is_own(table)))
             {
                 continue;
             }
@@ -64,7 +66,8 @@ impl Survey {
 /// The columns in which every row after the file has the value that its key had `before`. `None` if
 /// the table loses its kind of key, or a column of `change`.
 fn list_unchanged(plan: &Plan, before: &Table, change: &ChangeRow) -> Option<Vec<String>> {
-    let result = plan.objects.iter().find(|one| one.lasts() && one.name == before.name)?;
+    let result =
+        plan.objects.iter().find(|one| one.lasts() && one.name.as_str() == before.name.as_str())?;
     let shape = result.shape.as_ref()?;
     let after = &shape.table;
     let mut needed = change.reads.iter().map(|source| &source.column).chain([&change.column]);
@@ -77,10 +80,11 @@ fn list_unchanged(plan: &Plan, before: &Table, change: &ChangeRow) -> Option<Vec
         return None;
     }
 
-    let is_unchanged = |name: &String| -> Option<bool> {
+    let is_unchanged = |name: &SqlName| -> Option<bool> {
         let [part] = &result.parts[..] else { return None };
-        let source = Some(&plan.sources[part.root()?]).filter(|it| it.table.name == before.name)?;
-        let from = source.columns.iter().position(|column| column.name == *name)?;
+        let source = Some(&plan.sources[part.root()?])
+            .filter(|it| it.table.name.as_str() == before.name.as_str())?;
+        let from = source.columns.iter().position(|column| column.name == name.as_str())?;
         let value = part.values[shape.position(name)?].rooted()?;
         Some(
             value.node.is_some()
@@ -90,5 +94,10 @@ fn list_unchanged(plan: &Plan, before: &Table, change: &ChangeRow) -> Option<Vec
     };
     let keeps_keys = before.key.iter().all(|key| is_unchanged(&key.name) == Some(true));
     let names = after.stored_columns().map(|column| column.name.clone());
-    Some(names.filter(|name| keeps_keys && is_unchanged(name) == Some(true)).collect())
+    Some(
+        names
+            .filter(|name| keeps_keys && is_unchanged(name) == Some(true))
+            .map(String::from)
+            .collect(),
+    )
 }

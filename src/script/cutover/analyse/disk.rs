@@ -62,7 +62,7 @@ pub(super) fn why_too_small(
     let mut copied = BTreeMap::new();
     for copy in plan.copies.iter().filter(|copy| copy.kept.is_none() && copy.storage().is_some()) {
         let is_kept = |name: &str| {
-            copy.shape.table.stored_columns().any(|kept| kept.name.eq_ignore_ascii_case(name))
+            copy.shape.table.stored_columns().any(|kept| kept.name == name)
                 && !rewritten.contains(&name.to_ascii_lowercase())
         };
         for root in plan.roots_of(copy) {

@@ -69,8 +69,7 @@ impl Plan {
     /// Keeps the operations that read a pragma out of private databases, whose schema and header are not the real ones.
     /// A statement that is traced has a constant in place of each such query.
     pub(crate) fn mark_pragma_readers(&mut self, steps: &[Step]) {
-        let is_table =
-            |name: &String| self.objects.iter().any(|one| one.name.eq_ignore_ascii_case(name));
+        let is_table = |name: &String| self.objects.iter().any(|one| one.name == name);
         for Operation { step, role, .. } in &mut self.operations {
             if let Role::Rows(rows) = role
                 && rows.opaque.is_some()

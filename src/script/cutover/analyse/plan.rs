@@ -36,6 +36,7 @@ use crate::lineage::{
     Sources, TableShape, Trace, TraceOptions, Use,
 };
 use crate::migration::script::{ParsedSql, Temporary};
+use crate::text::name::SqlName;
 use crate::text::tokens::Tokens;
 
 /// The most rows of a table that a statement may go through in the switch.
@@ -46,9 +47,9 @@ pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL
 pub(crate) struct CopyPlan {
     pub object: ObjectId,
     /// Its name after the file.
-    pub name: String,
+    pub name: SqlName,
     /// Its name before the file, if it exists then.
-    pub(crate) former_name: Option<String>,
+    pub(crate) former_name: Option<SqlName>,
     pub shape: TableShape,
     pub layout: CopyLayout,
     /// The numbers of the columns that are stored, those of the key first.
@@ -101,8 +102,8 @@ pub(crate) struct Prebuilt {
 #[derive(Clone, Debug)]
 pub(crate) struct SchemaEntry {
     pub kind: String,
-    pub name: String,
-    pub table: String,
+    pub name: SqlName,
+    pub table: SqlName,
     pub sql: ParsedSql,
 }
 
@@ -237,8 +238,7 @@ impl Plan {
             facts,
             TraceOptions { ids, seed, refills },
         )?;
-        let is_source =
-            |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
+        let is_source = |name: &str| sources.iter().any(|source| source.table.name == name);
         let views = definitions.iter().filter(|one| one.kind == "view");
         let views: BTreeSet<String> = views.map(|one| one.name.to_ascii_lowercase()).collect();
         definitions
@@ -429,8 +429,8 @@ impl Plan {
     pub fn tables(&self) -> Vec<String> {
         let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
         let all: BTreeSet<SourceId> = self.tracked().into_keys().chain(computed).collect();
-        let names = all.into_iter().map(|at| &self.sources[at].table.name);
-        names.chain(&self.indexed.tables).cloned().collect()
+        let names = all.into_iter().map(|at| self.sources[at].table.name.to_string());
+        names.chain(self.indexed.tables.iter().cloned()).collect()
     }
 
     /// The names of the tables from whose rows a copy derives.

@@ -151,7 +151,7 @@ impl<'p> Usage<'p> {
     }
 
     fn column(&self, name: &str) -> Option<usize> {
-        self.source.table.columns.iter().position(|one| one.name.eq_ignore_ascii_case(name))
+        self.source.table.columns.iter().position(|one| one.name == name)
     }
 
     /// The columns that `sql` names.
@@ -207,7 +207,7 @@ impl<'p> Usage<'p> {
         let stars = outputs.iter().filter_map(Output::star).count();
         let is_carried = |column: &usize| {
             let own = &self.source.table.columns[*column];
-            let is_own = |name: &str| name.eq_ignore_ascii_case(&own.name);
+            let is_own = |name: &str| name == own.name;
             let mentions = select.names().filter(|name| is_own(name));
             let bare = outputs.iter().filter(|one| !one.has_alias && is_own(&one.name)).count();
             let Some(place) = shape.table.columns.iter().position(|one| is_own(&one.name)) else {
@@ -233,10 +233,8 @@ impl<'p> Usage<'p> {
         let uses: BTreeSet<&Use> =
             plan.objects.iter().flat_map(|one| &one.uses).chain(of_checks).collect();
         for one in &plan.definitions {
-            let (name, is_own) = (
-                one.name.to_ascii_lowercase(),
-                one.table.eq_ignore_ascii_case(&self.source.table.name),
-            );
+            let (name, is_own) =
+                (one.name.to_ascii_lowercase(), one.table == self.source.table.name);
             match one.kind.as_str() {
                 "table" if is_own => self.read_table(&one.sql)?,
                 "index" if is_own => self.indexes.push(&one.sql),

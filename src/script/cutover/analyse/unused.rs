@@ -66,9 +66,7 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     let may_be_used = |index: &&SchemaEntry| {
         index.is_unique_index() || !is_searched || first_column(source, index).is_none_or(is_read)
     };
-    let is_own = |one: &&SchemaEntry| {
-        one.kind == "index" && one.table.eq_ignore_ascii_case(&source.table.name)
-    };
+    let is_own = |one: &&SchemaEntry| one.kind == "index" && one.table == source.table.name;
     let indexes: Vec<&SchemaEntry> =
         plan.definitions.iter().filter(is_own).filter(may_be_used).collect();
     plan.objects[object].shape.as_ref()?;

@@ -60,5 +60,5 @@ fn build_one(
     let on = format!("{} ({})", ident(table), terms.join(", "));
     let name = format!("{prefix}helper_{}", &blake3::hash(on.as_bytes()).to_hex()[..12]);
     let sql = format!("CREATE INDEX {name} ON {on}");
-    btree::build(job, &[NewIndex { name, table: table.to_owned(), sql }], writers)
+    btree::build(job, &[NewIndex { name: name.into(), table: table.into(), sql }], writers)
 }

@@ -234,7 +234,7 @@ impl LastRound<'_> {
         let at = slices.file().place(slices.plan.last_step(copy));
         Err(RowFailure {
             at,
-            table: copy.name.clone(),
+            table: copy.name.to_string(),
             key: Some(describe_partition(copy, &value)),
             message,
         }

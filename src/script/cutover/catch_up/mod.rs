@@ -170,7 +170,11 @@ impl<'c> CatchUp<'c> {
             was_whole: !whole.is_empty(),
             took_all: backlog <= images,
             images: images.min(backlog),
-            tables: affected.images.iter().map(|one| one.log.source.table.name.clone()).collect(),
+            tables: affected
+                .images
+                .iter()
+                .map(|one| one.log.source.table.name.to_string())
+                .collect(),
             loaded: slices.loaded_rows() - loaded_before,
         };
         self.ids.spent.record(runner, &affected.spent)?;

@@ -35,12 +35,12 @@ pub(crate) fn build_indexes(
 fn list_final_names(plan: &Plan, tables: &CutoverTables<'_>) -> Vec<(String, String)> {
     let prebuilt = tables.prebuilt.iter().zip(&plan.prebuilt);
     let mut names: Vec<_> =
-        prebuilt.map(|(twin, one)| (twin.name.clone(), one.index.name.clone())).collect();
+        prebuilt.map(|(twin, one)| (twin.name.to_string(), one.index.name.clone())).collect();
     for copy_table in &tables.copies {
         let indexes = copy_table.copy.storage().into_iter().flat_map(|storage| &storage.indexes);
         for (twin, index) in copy_table.indexes().into_iter().zip(indexes) {
             names.push((kept_records::built_name(&twin), index.name.clone()));
-            names.push((twin.name, index.name.clone()));
+            names.push((twin.name.into(), index.name.clone()));
         }
     }
     names
@@ -79,8 +79,11 @@ pub(crate) fn name_failed_index(
     let Some((index, table)) = prebuilt.chain(of_copies).next() else {
         return error;
     };
-    let named =
-        RunError::Index { index: index.clone(), table: table.clone(), problem: problem.clone() };
+    let named = RunError::Index {
+        index: index.clone(),
+        table: table.to_string(),
+        problem: problem.clone(),
+    };
     match plan.creator_of(index) {
         Some(one) => RunError::Statement { at: file.place(one.step), problem: named.to_string() },
         None => named,

@@ -99,7 +99,7 @@ fn fill_by_ranges(
     let file = File { steps, equipment: slices.equipment, functions: slices.functions };
     let mut candidate = Candidate { measured, ..prove::candidate(plan, Some(tables)) };
     for (copy, progress) in plan.copies.iter().zip(&progress).filter(|(_, own)| own.by_ranges) {
-        candidate.measured.rows.insert(plan.root_table(copy).name.clone(), progress.rows_total);
+        candidate.measured.rows.insert(plan.root_table(copy).name.to_string(), progress.rows_total);
     }
     let watch = Arc::<Watch>::default();
     let maker = match format {

@@ -51,9 +51,7 @@ pub(crate) fn is_unwritten(
     ledger: &Ledger,
     (table, column): (&str, &str),
 ) -> Result<bool> {
-    let is_own = |pass: &&Pass| {
-        pass.shape.verb == Verb::Update && pass.shape.table.eq_ignore_ascii_case(table)
-    };
+    let is_own = |pass: &&Pass| pass.shape.verb == Verb::Update && pass.shape.table == table;
     let Some(pass) = super::passes_of(ledger).iter().find(is_own) else { return Ok(false) };
     let mut names = pass.shape.guards.iter().chain(&pass.shape.columns);
     let at = names.position(|name| name.eq_ignore_ascii_case(column));
@@ -82,7 +80,7 @@ impl Updates {
             let clauses = statement.text.clauses();
             let Body::Update { sets, .. } = &clauses.body else { return None };
             let columns = sets.iter().flat_map(|set| set.columns.clone()).collect();
-            clauses.table.eq_ignore_ascii_case(table).then(|| (statement.text.to_string(), columns))
+            (clauses.table == table).then(|| (statement.text.to_string(), columns))
         };
         Self(
             statements.iter().filter(|one| one.action == Action::Rows).filter_map(update).collect(),
@@ -121,7 +119,7 @@ impl Updates {
             found
         };
         let now = read(shape).filter(|now| fingerprint(now) != written)?;
-        let guards = table.stored_columns().map(|column| column.name.clone()).collect();
+        let guards = table.stored_columns().map(|column| column.name.to_string()).collect();
         let whole = Shape { guards, columns: Vec::new(), ..shape.clone() };
         let mut before: Vec<_> = values(&read(&whole)?).map(Datum::from).collect();
         for (name, value) in shape.guards.iter().chain(&shape.columns).zip(values(&row.old)) {

@@ -47,13 +47,14 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
 
 pub(super) fn find(conn: &Connection, ledger: &Ledger) -> Result<Option<Doubt>, DbError> {
     let passes = passes_of(ledger);
-    let mut tables: Vec<&String> = passes.iter().map(|pass| &pass.shape.table).collect();
+    let mut tables: Vec<&str> = passes.iter().map(|pass| pass.shape.table.as_str()).collect();
     tables.sort_unstable();
     tables.dedup();
     for table in tables {
-        let own: Vec<&Pass> = passes.iter().filter(|pass| pass.shape.table == *table).collect();
+        let own: Vec<&Pass> =
+            passes.iter().filter(|pass| pass.shape.table.as_str() == table).collect();
         if let Some(why) = find_in_table(conn, ledger, &Table::read_to_index(conn, table)?, &own)? {
-            return Ok(Some(Doubt { table: table.clone(), why }));
+            return Ok(Some(Doubt { table: table.to_owned(), why }));
         }
     }
     Ok(None)
@@ -71,9 +72,9 @@ fn find_in_table(
     };
     let (deleted, updated) = (examine(Verb::Delete)?, examine(Verb::Update)?);
     let inserted = examine(Verb::Insert)?;
-    let is_parent = ForeignKey::all(conn)?.iter().any(|key| {
-        key.parent.eq_ignore_ascii_case(&table.name) && !key.child.starts_with("_dotfill")
-    });
+    let is_parent = ForeignKey::all(conn)?
+        .iter()
+        .any(|key| key.parent == table.name && !key.child.starts_with("_dotfill"));
     let moves_rows = passes.iter().any(|pass| pass.sets_key || pass.moves_rows)
         && (updated.has_rows || inserted.has_rows);
 
@@ -98,7 +99,7 @@ fn find_in_table(
 impl Pass {
     fn examine(&self, conn: &Connection, table: &Table) -> Result<Findings, DbError> {
         let (verb, guards) = (self.shape.verb, self.shape.guards.len());
-        let names = table.stored_columns().map(|column| column.name.clone()).collect();
+        let names = table.stored_columns().map(|column| column.name.to_string()).collect();
         let whole = Shape { guards: names, columns: Vec::new(), ..self.shape.clone() };
         let defaults = Defaults::of(table, &self.shape.columns);
         let reuses_ids = reuses_ids(conn, table)? && !self.shape.has_key_of(table);

@@ -59,7 +59,8 @@ fn list_in_table(runner: &mut Runner<'_, '_>, pass: &Pass) -> Result<()> {
             for key in keys {
                 let reason = "it was inserted since, and may have the new form".to_owned();
                 let (table, key) = (table.name.clone(), Position(key).to_string());
-                let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
+                let row =
+                    LeftRow { line: 0, table: table.into(), key, reason, matches: Some(true) };
                 ledger.note_row(conn, Note::Inserted, &row)?;
             }
             Ok(())

@@ -40,9 +40,9 @@ impl Pass {
         conn: &Connection,
         after: Option<Position>,
     ) -> Result<Option<(Vec<SwitchedRow>, Position)>, DbError> {
-        let read = |name: &String| Table::read_to_index(conn, name);
+        let read = |name: &str| Table::read_to_index(conn, name);
         let (prints, table) = (read(&self.fingerprints)?, read(&self.shape.table)?);
-        let former = self.former.as_ref().map(read).transpose()?;
+        let former = self.former.as_deref().map(read).transpose()?;
         let walked = former.as_ref().filter(|_| self.shape.verb != Verb::Insert).unwrap_or(&prints);
         let Some(range) = Splitter::new(walked, BLOCK_ROWS, after).weighing(1).next_range(conn)?
         else {

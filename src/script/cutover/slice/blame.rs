@@ -159,7 +159,7 @@ pub(crate) fn name_row(
                 && (is_duplicate || fails(&row)?)
             {
                 failure.key = Some(describe_key(&slices.readers, table, &row.through)?);
-                failure.table.clone_from(&table.name);
+                failure.table = table.name.to_string();
                 return Ok(true);
             }
         }

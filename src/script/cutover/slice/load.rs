@@ -293,7 +293,7 @@ fn is_on_unused_column(slices: &SliceRunner<'_>, index: &SchemaEntry) -> bool {
     let mut sources = slices.plan.sources.iter().zip(&slices.plan.unused);
     !slices.loads_all
         && sources.any(|(source, unused)| {
-            source.table.name.eq_ignore_ascii_case(&index.table)
+            source.table.name == index.table
                 && first_column(source, index).is_some_and(|at| unused.contains(&at))
         })
 }

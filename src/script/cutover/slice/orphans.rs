@@ -40,7 +40,7 @@ pub(crate) fn blame_orphan(
         Err(error) => return Err(error),
     }
     let is_complete = |name: &str| {
-        let is_named = |one: &&Object| !one.is_dropped && one.name.eq_ignore_ascii_case(name);
+        let is_named = |one: &&Object| !one.is_dropped && one.name == name;
         slices.plan.objects.iter().find(is_named).is_some_and(|one| has_rows(one, copies, &uses))
     };
     for key in ForeignKey::all(&slice.conn)? {
@@ -55,7 +55,7 @@ pub(crate) fn blame_orphan(
                 ident(&key.parent)
             );
             let (at, table) = (failure.at.clone(), key.child);
-            return Ok(Some(RowFailure { at, table, key: Some(row), message }));
+            return Ok(Some(RowFailure { at, table: table.into(), key: Some(row), message }));
         }
     }
     Ok(Some(failure.clone()))

@@ -154,7 +154,7 @@ fn compute_up_to(
                     (&copy.name, describe_partition(copy, values.get(0)))
                 };
                 let failure =
-                    RowFailure { at, table: table.clone(), key: Some(key), message: problem };
+                    RowFailure { at, table: table.to_string(), key: Some(key), message: problem };
                 if !is_caused_by_a_root(slices, copy, &failure, limit)? {
                     return Ok(Outcome::Undecided);
                 }

@@ -146,7 +146,8 @@ impl RangeWork {
             return Ok(None);
         }
 
-        let mut failure = RowFailure { at, table: table.name.clone(), key: None, message: problem };
+        let mut failure =
+            RowFailure { at, table: table.name.to_string(), key: None, message: problem };
         let is_own = is_caused_by_a_root(slices, copy_table.copy, &failure, limit)?;
         let row = rows.first().filter(|_| is_own);
         failure.key =
@@ -226,7 +227,7 @@ fn name_duplicate(
 
     let row = bisect_range(slices, table, range, &fails)?;
     let key = row.map(|row| describe_key(&slices.readers, table, &row.through)).transpose()?;
-    Ok(RowFailure { table: table.name.clone(), key, ..failure })
+    Ok(RowFailure { table: table.name.to_string(), key, ..failure })
 }
 
 /// The two halves of a range; or its row, if it has no two.

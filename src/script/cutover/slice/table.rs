@@ -204,7 +204,7 @@ fn create_twin(
     number: SourceId,
 ) -> Result<Option<(String, Storage)>, DbError> {
     let table = &plan.sources[number].table.name;
-    let own = plan.definitions.iter().filter(|one| one.table.eq_ignore_ascii_case(table));
+    let own = plan.definitions.iter().filter(|one| one.table == table);
     for index in own.filter(|one| one.is_unique_index()) {
         db::absent::naming_functions(conn, || conn.execute_batch(&index.sql)).doing(WHAT)?;
     }

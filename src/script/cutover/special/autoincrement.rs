@@ -44,7 +44,7 @@ pub(super) fn sets_counter(plan: &Plan, rows: &RowAccess) -> bool {
 }
 
 fn holds_counters(plan: &Plan, object: ObjectId) -> bool {
-    plan.objects[object].name.eq_ignore_ascii_case("sqlite_sequence")
+    plan.objects[object].name == "sqlite_sequence"
 }
 
 /// Whether an operation sets a counter by a query, whose rows a slice may lack.
@@ -66,9 +66,7 @@ fn reads_counter_early(plan: &Plan, at: usize, rows: &RowAccess) -> bool {
     };
     let only_overwrites = || {
         let tokens = plan.operations[at].sql.tokens();
-        let is_read = |at: usize| {
-            tokens.name(at).eq_ignore_ascii_case("seq") && !tokens.is(at.wrapping_sub(1), "set")
-        };
+        let is_read = |at: usize| tokens.name(at) == "seq" && !tokens.is(at.wrapping_sub(1), "set");
         plan.is_internal(rows) && !tokens.all().any(|at| tokens.is(at, "select") || is_read(at))
     };
     rows.reads.union(&rows.writes).any(|object| holds_counters(plan, *object))

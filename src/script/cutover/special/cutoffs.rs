@@ -17,13 +17,14 @@ use crate::db::quote::ident;
 use crate::job::error::Result;
 use crate::migration::script::{Ddl, ParsedSql};
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::select::{Membership, Select, normalize};
 
 /// The most levels of subqueries that are followed.
 const DEPTH_MAX: usize = 8;
 
 struct Cutoff {
-    table: String,
+    table: SqlName,
     alias: String,
     term: String,
 }
@@ -47,11 +48,11 @@ pub(crate) fn spare_written_rows(
         let source = format!("main.{} AS {}", ident(table), ident(alias));
         // A term that needs another table, or an outer row, does not compile.
         let mut sources = slices.plan.sources.iter();
-        let is_logged = sources.any(|one| one.table.name.eq_ignore_ascii_case(table));
+        let is_logged = sources.any(|one| one.table.name == table);
         if !is_logged || conn.prepare(&format!("SELECT {stored} FROM {source}")).is_err() {
             return Ok(false);
         }
-        let is_own = |one: &&Images<'_>| one.log.source.table.name.eq_ignore_ascii_case(table);
+        let is_own = |one: &&Images<'_>| one.log.source.table.name == table;
         for one in images.iter().filter(is_own) {
             let key = one.log.source.table.scan.columns();
             let sql = format!(
@@ -95,7 +96,7 @@ fn find_all(steps: &[Step]) -> Option<Vec<Cutoff>> {
     }
     let keeps_cells = |step: &Step| match step.batched() {
         Some(batched) => batched.writes().all(|(table, writes)| {
-            let is_read = cutoffs.iter().any(|one| one.table.eq_ignore_ascii_case(table));
+            let is_read = cutoffs.iter().any(|one| one.table == table);
             !is_read || batched.verb == Verb::Delete && !writes.inserts && writes.updates.is_empty()
         }),
         None => step.upkeep().is_some() || matches!(step.ddl(), Some(Ddl::Create { .. })),
@@ -111,7 +112,7 @@ fn parse_rows(step: &Step) -> Option<Select> {
         Body::Delete(filter) => filter,
         Body::Update { .. } | Body::Values => return None,
     };
-    let (table, alias) = (&clauses.table, clauses.alias.as_ref().unwrap_or(&clauses.table));
+    let (table, alias) = (&clauses.table, clauses.alias.as_deref().unwrap_or(&clauses.table));
     let condition = filter.condition.as_deref().unwrap_or("1");
     let from = format!("{} AS {}", ident(table), ident(alias));
     Select::parse(&format!("SELECT 1 FROM {from} WHERE {condition} {}", filter.order))

@@ -20,6 +20,7 @@ use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::{CopyId, StepId};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "look for rows that refer to a dropped table";
 
@@ -68,13 +69,13 @@ impl Reference {
         let name =
             format!("{}refers_{}", tables.prefix, &blake3::hash(on.as_bytes()).to_hex()[..12]);
         let sql = format!("CREATE INDEX {name} ON {on}");
-        Some((NewIndex { name, table: table.clone(), sql }, writers))
+        Some((NewIndex { name: name.into(), table: table.clone().into(), sql }, writers))
     }
 }
 
 impl Child {
     fn of(plan: &Plan, live: &Connection, key: &Dangling) -> Self {
-        let is_child = |name: &str| name.eq_ignore_ascii_case(&key.child);
+        let is_child = |name: &str| name == key.child;
         if let Some(at) = plan.copies.position(|copy| is_child(&copy.name)) {
             return Self::Copied(at);
         }
@@ -85,14 +86,14 @@ impl Child {
                 let former_name = |name: &String| {
                     let at =
                         shape.columns.iter().position(|one| one.name.eq_ignore_ascii_case(name));
-                    Some(source.columns[(*object.origins.get(at?)?)?].name.clone())
+                    Some(source.columns[(*object.origins.get(at?)?)?].name.to_string())
                 };
                 let columns = key.columns.iter().map(former_name).collect::<Option<_>>()?;
                 Some((source.table.name.clone(), columns))
             }),
         };
         // In a preview of a folder, an earlier file may create the table or the column.
-        let is_large = |(table, columns): &(String, Vec<String>)| {
+        let is_large = |(table, columns): &(SqlName, Vec<String>)| {
             let (table, refers) = (ident(table), refers(columns, "t."));
             let sql = format!(
                 "SELECT {refers} FROM main.{table} AS t LIMIT 1 OFFSET {}",
@@ -102,7 +103,7 @@ impl Child {
         };
         former
             .filter(is_large)
-            .map_or(Self::Other, |(table, columns)| Self::Large { table, columns })
+            .map_or(Self::Other, |(table, columns)| Self::Large { table: table.into(), columns })
     }
 }
 
@@ -144,7 +145,7 @@ pub(crate) fn check_references(
     for reference in &file.plan.references {
         let Reference { step, key, child } = reference;
         let table = match child {
-            Child::Copied(at) => &tables.copies[*at].name,
+            Child::Copied(at) => tables.copies[*at].name.as_str(),
             Child::Large { .. } | Child::Other => &key.child,
         };
         let (table, condition) =

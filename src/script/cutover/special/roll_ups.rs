@@ -109,7 +109,7 @@ fn columns_read(term: &str, source: &Source, alias: &str) -> Option<Vec<usize>> 
     let columns: Vec<usize> = (0..source.columns.len()).filter(reads).collect();
     let is_known = |at: usize| {
         let name = tokens.name(at);
-        let is_own = name.eq_ignore_ascii_case(alias) || source.table.column(&name).is_some();
+        let is_own = name == alias || source.table.column(&name).is_some();
         // An unknown name in double quotes would pass for a text, and `IN` may name a table.
         (is_own || !tokens.word(at).starts_with('"'))
             && (!tokens.is(at, "in") || tokens.is(at + 1, "("))

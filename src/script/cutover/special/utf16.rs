@@ -117,7 +117,7 @@ pub(crate) fn check_keys(
     let Some(key) = conn.first(WHAT, &sql, [], db::cells)? else { return Ok(()) };
     Err(RowFailure {
         at: file.place(StepId::FIRST),
-        table: table.name.clone(),
+        table: table.name.to_string(),
         key: Some(Position(key).to_string()),
         message: db::INVALID_UTF16.to_owned(),
     }

@@ -40,7 +40,7 @@ impl Plan {
                 }
                 () => Former::Unchanged,
             };
-            Some(Touched { name, former, may_move_rows: self.may_move_rows(object) })
+            Some(Touched { name: name.into(), former, may_move_rows: self.may_move_rows(object) })
         });
         let disk = ledger.cutover().and_then(|state| state.disk_bytes);
         let bytes = crate::cutover::analyse::survey::without_wal(disk.unwrap_or(0));
@@ -53,9 +53,8 @@ impl Plan {
         let table = &self.sources[source].table;
         let is_by_rowid =
             table.key_kind == KeyKind::Integer || table.column(&table.key[0].name).is_none();
-        let is_heir = |one: &&Object| {
-            one.lasts() && (one.source == old.source || one.name.eq_ignore_ascii_case(&table.name))
-        };
+        let is_heir =
+            |one: &&Object| one.lasts() && (one.source == old.source || one.name == table.name);
         let renumbers = |heir: &Object| {
             let Some(shape) = &heir.shape else { return false };
             let Some(id) = shape.position(&table.key[0].name).or(shape.rowid()) else {

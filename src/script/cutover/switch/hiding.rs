@@ -49,8 +49,8 @@ impl Hiding {
             return self.restore(conn);
         }
         if self.hidden.is_none() {
-            let copies = tables.copies.iter().map(|copy_table| &copy_table.name);
-            let names = copies.chain(tables.logs.iter().map(|log| &log.name));
+            let copies = tables.copies.iter().map(|copy_table| copy_table.name.as_str());
+            let names = copies.chain(tables.logs.iter().map(|log| log.name.as_str()));
             self.hidden = Hidden::begin(conn, &names.collect())?;
         }
         Ok(())

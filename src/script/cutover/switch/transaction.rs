@@ -187,7 +187,7 @@ impl<'s> Switch<'s> {
         // The extension drops its tables by no statement of the file.
         for (number, operation) in plan.operations.iter().enumerate() {
             let step = &steps[operation.step];
-            if step.dropped_table().and_then(CrTable::owner_of).is_some() {
+            if step.dropped_table().and_then(|table| CrTable::owner_of(table)).is_some() {
                 self.replace_step(ledger, step, &[(number, operation)], highest)?;
             }
         }
@@ -310,7 +310,7 @@ impl<'s> Switch<'s> {
         sql: String,
     ) -> Result<()> {
         let index = Object::named(self.conn, from)?.map(|index| Object {
-            name: to.to_owned(),
+            name: to.into(),
             sql: Some(sql),
             ..index
         });
@@ -389,7 +389,8 @@ impl Prepared for Substituted<'_, '_> {
                 && let Some(built) = Object::named(conn, &ours)?
             {
                 db::statistics::delete(conn, "idx = ?1", &ours)?;
-                let index = Object { name: name.clone(), sql: Some(sql.to_owned()), ..built };
+                let index =
+                    Object { name: name.clone().into(), sql: Some(sql.to_owned()), ..built };
                 return Ok(schema::write(conn, &[index])?);
             }
         }

@@ -247,7 +247,7 @@ impl<'p> CopyTable<'p> {
         match &error {
             DbError::Sql { source, .. } if error.is_row_error() => RunError::Index {
                 index: self.name.clone(),
-                table: self.copy.name.clone(),
+                table: self.copy.name.to_string(),
                 problem: format!(
                     "row ({}): {}; correct the row or the expression, then repeat the command",
                     db::quote::shown(&Position::of_encoded(change.key(self.key)).to_string()),

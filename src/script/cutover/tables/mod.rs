@@ -79,8 +79,8 @@ impl<'p> CutoverTables<'p> {
             let unique = UniqueIndex {
                 index: &one.index,
                 table,
-                stored_in: table.name.clone(),
-                ours: twin.name.clone(),
+                stored_in: table.name.to_string(),
+                ours: twin.name.to_string(),
                 step,
             };
             let is_checked = one.index.is_unique && !plan.deletes_duplicates_of(one.operation);
@@ -108,8 +108,8 @@ impl<'p> CutoverTables<'p> {
                 uniques.push(UniqueIndex {
                     index,
                     table: &copy.shape.table,
-                    stored_in: twin.table,
-                    ours: twin.name,
+                    stored_in: twin.table.into(),
+                    ours: twin.name.into(),
                     step,
                 });
             }

@@ -86,7 +86,7 @@ impl UniqueIndex<'_> {
             .find(|copy| std::ptr::eq(&raw const copy.shape.table, self.table));
         let source =
             copy.filter(|copy| copy.flow.keeps_keys).map(|copy| file.plan.root_table(copy));
-        let stored = Table { name: self.stored_in.clone(), ..self.table.clone() };
+        let stored = Table { name: self.stored_in.clone().into(), ..self.table.clone() };
         let key =
             |at: &Position| at.key(conn, source.unwrap_or(&stored)).map(|key| key.to_string());
         let (first, second) = (key(&positions[0])?, key(&positions[1])?);
@@ -100,7 +100,7 @@ impl UniqueIndex<'_> {
         }
         Ok(RowFailure {
             at,
-            table: source.unwrap_or(self.table).name.clone(),
+            table: source.unwrap_or(self.table).name.to_string(),
             key: Some(second),
             message: format!("{failed}, as row ({}) has the same value ({values})", shown(&first)),
         })

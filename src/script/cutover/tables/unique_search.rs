@@ -40,7 +40,7 @@ impl UniqueIndex<'_> {
         if self.indexed_by(conn).is_empty() {
             return Ok(Vec::new());
         }
-        let table = Table { name: self.stored_in.clone(), ..self.table.clone() };
+        let table = Table { name: self.stored_in.clone().into(), ..self.table.clone() };
         let (term, condition, mut bounds) = (&self.index.terms[0].0, self.condition(), Vec::new());
         for range in Range::dividing(conn, &table, rows_min, PARTS_MAX)?.iter().skip(1) {
             let sql = format!(

@@ -109,7 +109,7 @@ impl<'c> CopyWriter<'c> {
         let rows = format!("SELECT * FROM (VALUES {})", list(stored));
         self.guards
             .iter()
-            .filter(|guard| guard.table.name == *name)
+            .filter(|guard| guard.table.name.as_str() == *name)
             .try_for_each(|guard| guard.check(conn, Some(&rows)))
     }
 

@@ -53,7 +53,7 @@ pub(crate) fn has_drifted(
     // Dropping a column and adding it again are two changes.
     let may_be_emptied = conn.setting::<i64>("schema_version")?.abs_diff(filled.version) > 1;
     for log in &tables.logs {
-        let column = filled.columns.get(&log.source.table.name).filter(|_| may_be_emptied);
+        let column = filled.columns.get(log.source.table.name.as_str()).filter(|_| may_be_emptied);
         if was_created_again(conn, log)?
             || may_be_cut_off(conn, log)?
             || column.map_or(Ok(false), |column| was_emptied(conn, log, column))?
@@ -74,7 +74,7 @@ pub(crate) fn find_filled_columns(
         for at in (0..source.table.columns.len()).rev() {
             let column = &source.columns[at];
             if !column.is_generated && has_value(conn, source, at, "1", &[END_ROWS])? {
-                filled.columns.insert(source.table.name.clone(), column.name.clone());
+                filled.columns.insert(source.table.name.to_string(), column.name.clone());
                 break;
             }
         }

@@ -71,7 +71,8 @@ pub(crate) fn check_index(
         create_imposter(conn, IMPOSTER, &storage.definition(IMPOSTER), table.root_page)?;
         create_imposter(conn, &twin.name, &twin.sql, index.root_page)?;
         let fault = check_table(conn, IMPOSTER)?;
-        Ok(fault.map(|fault| fault.replace(&twin.name, name).replace(IMPOSTER, &table.name)))
+        Ok(fault
+            .map(|fault| fault.replace(twin.name.as_str(), name).replace(IMPOSTER, &table.name)))
     })
 }
 

@@ -50,7 +50,7 @@ enum Attempt {
 pub(crate) fn candidate(plan: &Plan, tables: Option<&CutoverTables<'_>>) -> Candidate {
     let prefix = tables.map_or("", |tables| &tables.prefix);
     let copied = |(at, copy): (CopyId, &CopyPlan)| CopiedTable {
-        table: copy.name.clone(),
+        table: copy.name.to_string(),
         stored_in: format!("{prefix}copy{at}"),
         kept: tables.and_then(|tables| tables.inherited.kept_columns(copy)),
     };

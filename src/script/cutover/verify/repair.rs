@@ -130,8 +130,8 @@ const COUNTERS: &str = "sqlite_sequence";
 
 /// Whether a difference is in the rows of `copy`, or in its counter.
 fn concerns(copy: &CopyPlan, difference: &Difference<'_>) -> bool {
-    let name = Datum::Text(copy.name.clone().into_bytes());
-    copy.name.eq_ignore_ascii_case(difference.table)
+    let name = Datum::Text(copy.name.as_bytes().to_vec());
+    copy.name == difference.table
         || difference.table == COUNTERS
             && difference.rows.iter().flatten().any(|row| row.first() == Some(&name))
 }

@@ -10,7 +10,7 @@ use crate::text::trigger::CreateTrigger;
 
 impl Noting<'_> {
     pub(super) fn define(&mut self, ddl: &Ddl) {
-        let lower = |name: &String| name.to_ascii_lowercase();
+        let lower = |name: &str| name.to_ascii_lowercase();
         match ddl {
             Ddl::Create { kind, name } => self.create(kind, &lower(name)),
             Ddl::Drop { kind, name } => self.drop_object(kind, &lower(name)),
@@ -109,7 +109,7 @@ impl Noting<'_> {
         // A constraint on a generated column also constrains the columns that it reads.
         if let Ok(stored) = Table::read_to_index(self.scratch, table) {
             let columns = named.iter().filter_map(|name| stored.column(name));
-            let columns: Vec<_> = columns.map(|column| column.name.clone()).collect();
+            let columns: Vec<_> = columns.map(|column| column.name.to_string()).collect();
             named.extend(stored.with_bases(&columns));
         }
         let is_used = self.changes_table(table);
@@ -157,7 +157,7 @@ impl Noting<'_> {
         match kind {
             "table" => self.drop_table(name, &objects),
             "index" if definition.creates_unique_index() => {
-                self.remove_rule(&Tables::from([object.table.clone()]));
+                self.remove_rule(&Tables::from([object.table.to_string()]));
             }
             "index" => {}
             _ => self.remove_rule(&reach(&objects, names(&definition))),

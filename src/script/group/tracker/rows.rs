@@ -67,7 +67,7 @@ impl Noting<'_> {
         let objects = self.objects();
         let mut access = self.compile(&objects).unwrap_or_else(|| self.guess(&objects, &target));
         if self.sql.tokens().is(0, "create") {
-            if objects.iter().any(|object| object.name == target) {
+            if objects.iter().any(|object| object.name.as_str() == target) {
                 return;
             }
             self.create_table(&target);
@@ -132,7 +132,7 @@ impl Noting<'_> {
             access.read.extend(columns.iter().map(|column| ColumnName::new(&table, column)));
             access.read.insert(ColumnName::rows_of(&table));
         }
-        access.read.retain(|name| objects.iter().any(|object| object.name == name.table));
+        access.read.retain(|name| objects.iter().any(|object| object.name.as_str() == name.table));
         access.add_writes(&effects.direct);
         effects.triggers.values().for_each(|writes| access.add_writes(writes));
 
@@ -141,18 +141,20 @@ impl Noting<'_> {
         words.retain(|word| !access.inserted.contains(word));
         let tables = access.tables();
         for object in objects {
-            let is_fired =
-                effects.triggers.keys().any(|name| name.eq_ignore_ascii_case(&object.name));
-            let is_used = |table: &String| *table == object.name || is_inner_table(table, object);
+            let is_fired = effects.triggers.keys().any(|name| name == object.name);
+            let is_used =
+                |table: &String| *table == object.name.as_str() || is_inner_table(table, object);
             let is_virtual = object.kind == "table" && object.root_page == 0;
             if is_fired || is_virtual && tables.iter().any(is_used) {
                 words.extend(names(&ParsedSql::new(object.definition())));
             }
-            if access.inserted.contains(&object.name) && self.may_replace(object) {
-                access.deleted.insert(object.name.clone());
+            if access.inserted.contains(object.name.as_str()) && self.may_replace(object) {
+                access.deleted.insert(object.name.to_string());
             }
         }
-        words.retain(|word| objects.iter().any(|one| one.name == *word && one.table == *word));
+        words.retain(|word| {
+            objects.iter().any(|one| one.name.as_str() == *word && one.table.as_str() == *word)
+        });
         access.read.extend(all_columns(self.scratch, &words));
         Some(access)
     }
@@ -161,7 +163,7 @@ impl Noting<'_> {
     /// index, which go into the column with its own name.
     fn may_replace(&self, table: &Object) -> bool {
         let tokens = self.sql.tokens();
-        let is_name = |at: usize| tokens.name(at).eq_ignore_ascii_case(&table.name);
+        let is_name = |at: usize| tokens.name(at) == table.name;
         let is_command =
             tokens.all().any(|at| is_name(at) && tokens.is(at + 1, "(") && is_name(at + 2));
         is_command && table.root_page == 0
@@ -201,7 +203,8 @@ impl Noting<'_> {
             return false;
         }
 
-        let (columns, targets) = (all_columns(self.scratch, [source]), listed_columns(listed));
+        let (columns, targets) =
+            (all_columns(self.scratch, [&source.to_string()]), listed_columns(listed));
         let mut copied = Columns::from([ColumnName::rows_of(source)]);
         let mut is_plain = true;
         for (at, output) in select.outputs().iter().enumerate() {
@@ -245,7 +248,9 @@ fn kept_column(expression: &str) -> Option<String> {
         _ => expression,
     };
     let tokens = Tokens::new(value).ok()?;
-    tokens.column_name(&(0..tokens.find(tokens.all(), ", as").unwrap_or(tokens.all().end)))
+    tokens
+        .column_name(&(0..tokens.find(tokens.all(), ", as").unwrap_or(tokens.all().end)))
+        .map(String::from)
 }
 
 /// Whether a statement only adds rows that no write of the application can change.

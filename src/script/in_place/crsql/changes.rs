@@ -64,8 +64,8 @@ fn list_calls(conn: &Connection, unit: &Unit<'_>, step: &Step) -> Result<UnitWay
     for call in calls {
         let exists = Table::read(conn, &call.table).is_ok();
         let kind = match (call.control, CrTable::exists(conn, &call.table)?) {
-            (Control::AsCrr, false) if exists => ChangeKind::AsCrr(call.table),
-            (Control::AsTable, true) => ChangeKind::AsTable(call.table),
+            (Control::AsCrr, false) if exists => ChangeKind::AsCrr(call.table.into()),
+            (Control::AsTable, true) => ChangeKind::AsTable(call.table.into()),
             _ if Unit::is_void(conn, &call) => continue,
             (Control::AsCrr, true) => return Ok(locked("the table has clock rows already")),
             (control, _) => return Ok(locked(format!("{control} has no online way here"))),
@@ -96,7 +96,7 @@ fn list_alter(conn: &Connection, unit: &Unit<'_>) -> Result<UnitWay, DbError> {
         let calls = step.statement.control_calls().into_iter();
         let named =
             calls.filter(|call| call.control == Control::CommitAlter).map(|call| call.table);
-        let implied = tables.altered_without_call(step).map(str::to_owned);
+        let implied = tables.altered_without_call(step).cloned();
         for table in named.chain(implied).filter(|_| !unit.keeps_clock_rows) {
             if has_unknown_triggers(conn, &table)? {
                 let table = ident(&table);
@@ -148,8 +148,8 @@ fn writes_new_cells(tables: &ReplicatedTables, earlier: &[Step], step: &Step) ->
     let target = &batched.clauses.table;
     let adds_its_column = |other: &Step| {
         matches!(other.ddl(), Some(Ddl::AddColumn { table, column })
-            if table.eq_ignore_ascii_case(target)
-                && batched.query.sets.iter().any(|set| set.eq_ignore_ascii_case(column)))
+            if table == target
+                && batched.query.sets.iter().any(|set| set == column))
     };
     batched.verb == Verb::Update
         && tables.is_altering(target)

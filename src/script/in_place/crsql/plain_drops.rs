@@ -36,7 +36,7 @@ pub(super) fn is_long(
     // The checks before the drop of a virtual table, or of a parent, need its rows.
     for table in group.iter().filter_map(Step::dropped_table) {
         if db::relation(conn, table)?.is_some_and(|[kind, ..]| kind != "table")
-            || ForeignKey::all(conn)?.iter().any(|key| key.parent.eq_ignore_ascii_case(table))
+            || ForeignKey::all(conn)?.iter().any(|key| key.parent == table)
         {
             return Ok(false);
         }

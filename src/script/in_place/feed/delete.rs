@@ -29,7 +29,7 @@ pub(crate) struct Delete {
 
 impl Delete {
     pub(super) fn of(table: &Table) -> Self {
-        let columns = table.stored_columns().map(|column| column.name.clone()).collect();
+        let columns = table.stored_columns().map(|column| column.name.to_string()).collect();
         let (delete, rowid) =
             (format!("DELETE FROM main.{}", table.sql()), &table.scan.terms[0].sql);
         Self {

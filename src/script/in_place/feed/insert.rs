@@ -53,13 +53,13 @@ enum Forecast {
 impl Insert {
     pub(super) fn of(table: &Table, batched: &Batched) -> Option<Self> {
         let Body::Insert { columns, upsert, .. } = &batched.clauses.body else { return None };
-        let stored: Vec<String> = table.stored_columns().map(|it| it.name.clone()).collect();
+        let stored: Vec<String> = table.stored_columns().map(|it| it.name.to_string()).collect();
         let names = batched.written_columns();
         let has_duplicate = names.iter().enumerate().any(|(at, name)| names[..at].contains(name));
         if !upsert.is_empty() || has_duplicate || names.len() > COLUMNS_MAX {
             return None;
         }
-        let given = |name: &String| {
+        let given = |name: &str| {
             let column = table.column(name);
             let affinity = column.map(|column| Affinity::of(&column.type_name, table.strict));
             Some((names.iter().position(|it| it == name)?, affinity.unwrap_or(Affinity::Integer)))
@@ -80,7 +80,7 @@ impl Insert {
         let shape = Shape { table: table_name, verb: Verb::Insert, columns: Vec::new(), guards };
         Some(Self {
             statements: STATEMENT_ROWS.map(statement),
-            columns: stored.iter().map(given).collect(),
+            columns: stored.iter().map(|name| given(name)).collect(),
             declared_key: DeclaredKey::of(table, &shape),
             shape,
             table: table.clone(),

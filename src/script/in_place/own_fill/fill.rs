@@ -102,7 +102,7 @@ impl<'s> Fill<'s> {
         let own = updates.iter().filter(|step| step.changes(&table.name));
         let statements: Vec<_> = own.filter_map(|step| Some((step, step.batched()?))).collect();
         let mut columns: Vec<String> =
-            table.columns.iter().map(|column| column.name.clone()).collect();
+            table.columns.iter().map(|column| column.name.to_string()).collect();
         columns.retain(|name| {
             reserved::is_reserved(name)
                 || statements.iter().any(|(_, batched)| batched.query.sets.contains(name))
@@ -131,7 +131,7 @@ impl<'s> Fill<'s> {
     }
 
     pub fn is_of(&self, table: &str) -> bool {
-        self.marks.table.name == table
+        self.marks.table.name.as_str() == table
     }
 
     /// Adds a row that the application has written to the backlog.
@@ -384,7 +384,8 @@ impl<'s> Fill<'s> {
         let Some((number, error)) = failure else { return Ok(()) };
         let (step, table) = (self.statements[number].0, table.clone());
         let reason = reserved::with_file_names(&error.message);
-        let row = LeftRow { line: step.statement.line, table, key, reason, matches: None };
+        let row =
+            LeftRow { line: step.statement.line, table: table.into(), key, reason, matches: None };
         self.has_listed = true;
         ledger.leave(conn, step.position, &row)
     }

@@ -195,7 +195,7 @@ impl Source {
     /// Describes the table of `marks`, whose `UPDATE`s `read` these columns. `number` is that of its write log.
     fn new(marks: &RowStates, read: &[String], number: i64) -> Self {
         let (table, bases) = (&marks.table, marks.table.with_bases(read));
-        let stored = table.stored_columns().map(|column| column.name.clone());
+        let stored = table.stored_columns().map(|column| column.name.to_string());
         let (filled, mut columns): (Vec<_>, Vec<_>) = stored.partition(|name| is_reserved(name));
         columns.retain(|name| bases.contains(name));
         let defaults = Defaults::of(table, &filled);
@@ -203,7 +203,7 @@ impl Source {
     }
 
     pub fn is_of(&self, table: &str) -> bool {
-        self.marks.table.name == table
+        self.marks.table.name.as_str() == table
     }
 
     fn list_watched(&self) -> Vec<String> {

@@ -113,8 +113,11 @@ fn begin(runner: &mut Runner<'_, '_>, steps: &[Step], reservation: &Reservation<
         changes.extend(step.counters(runner.job.conn(), id)?);
     }
     let additions = reservation.list_additions();
-    let tables: Vec<_> =
-        reservation.columns.iter().map(|column| (column.table.clone(), Role::Written)).collect();
+    let tables: Vec<_> = reservation
+        .columns
+        .iter()
+        .map(|column| (column.table.to_string(), Role::Written))
+        .collect();
     let reads_clock =
         steps.iter().any(|step| step.batched().is_some() && step.sql.has_any(CLOCK_WORDS));
 

@@ -43,7 +43,7 @@ impl<'s> Update<'s> {
     /// Whether this `UPDATE` names the same table in the same way as `other`, and reads no column that `other` sets.
     fn ignores(&self, other: &Self) -> bool {
         let (own, others) = (&self.batched.clauses, &other.batched.clauses);
-        own.table.eq_ignore_ascii_case(&others.table)
+        own.table == others.table
             && own.alias == others.alias
             && !other.batched.query.sets.iter().any(|name| self.reads(name))
     }

@@ -19,13 +19,14 @@ use crate::job::btree::schema;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::statement::ledger::reserved;
 use crate::text::index::CreateIndex;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "give the new columns their names";
 
 /// A column or an index that exists before the switch.
 pub(crate) struct Reserved<'s> {
     step: &'s Step,
-    pub table: String,
+    pub table: SqlName,
     /// The name that the migration gives the object. Until the switch, it has `working_name`.
     pub name: &'s str,
     pub working_name: String,
@@ -42,9 +43,8 @@ impl<'s> Reservation<'s> {
     /// reserved name.
     pub fn new(steps: &'s [Step], n: i64) -> Self {
         let effective = || steps.iter().filter(|step| step.is_effective);
-        let is_new = |table: &str| {
-            effective().filter_map(Step::given_name).any(|name| name.eq_ignore_ascii_case(table))
-        };
+        let is_new =
+            |table: &str| effective().filter_map(Step::given_name).any(|name| name == table);
         let updates: Vec<&Step> = steps.iter().filter(|step| step.batched().is_some()).collect();
         let mut reservation = Self { columns: Vec::new(), indexes: Vec::new(), updates };
         for step in effective().rev() {
@@ -71,7 +71,7 @@ impl<'s> Reservation<'s> {
     /// Whether this column must exist before the switch, because a statement after `position` uses it. A later reserved
     /// column counts as a use, since the order of the columns must stay.
     fn needs_column(&self, position: usize, table: &str, name: &str) -> bool {
-        let is_on_table = |reserved: &&Reserved<'_>| reserved.table.eq_ignore_ascii_case(table);
+        let is_on_table = |reserved: &&Reserved<'_>| reserved.table == table;
         let updates = self.updates.iter().filter(|step| step.changes(table)).copied();
         let mut users =
             updates.chain(self.indexes.iter().filter(is_on_table).map(|index| index.step));
@@ -90,8 +90,10 @@ impl<'s> Reservation<'s> {
         let rename = |column: &Reserved<'_>| {
             let edit = (column.find_name(), ident(&column.working_name));
             let (table, name) = (column.table.clone(), column.working_name.clone());
-            column
-                .restate(column.step.sql.edited(vec![edit]), Ddl::AddColumn { table, column: name })
+            column.restate(
+                column.step.sql.edited(vec![edit]),
+                Ddl::AddColumn { table, column: name.into() },
+            )
         };
         self.columns.iter().map(rename).collect()
     }
@@ -102,7 +104,10 @@ impl<'s> Reservation<'s> {
         let name = index.working_name.clone();
         let sql =
             CreateIndex::parse(&sql).map_or_default(|index| index.stored_sql(Some(&ident(&name))));
-        index.restate(ParsedSql::new(sql), Ddl::Create { kind: "index".to_owned(), name })
+        index.restate(
+            ParsedSql::new(sql),
+            Ddl::Create { kind: "index".to_owned(), name: name.into() },
+        )
     }
 
     /// Analyses the `UPDATE`s with the reserved names, on a copy of the schema that has the reserved columns.
@@ -127,9 +132,7 @@ impl<'s> Reservation<'s> {
                 || tokens.is_any(position - 1, "as collate");
             let name = (!is_other_name).then_some(tokens.name(position))?;
             let column = self.columns.iter().find(|column| {
-                column.step.position < step.position
-                    && column.table.eq_ignore_ascii_case(table)
-                    && column.name.eq_ignore_ascii_case(&name)
+                column.step.position < step.position && column.table == table && column.name == name
             })?;
             Some((tokens.bytes(&(position..position + 1)), ident(&column.working_name)))
         };
@@ -181,12 +184,11 @@ impl<'s> Reservation<'s> {
         let mut edited = Vec::new();
         // The trigger of another migration may name a reserved column too.
         for object in Objects::of(conn).mentioning(reserved::PREFIX).all()? {
-            let is_it =
-                |index: &&Reserved<'_>| index.working_name.eq_ignore_ascii_case(&object.name);
+            let is_it = |index: &&Reserved<'_>| index.working_name == object.name;
             if let Some(index) = self.indexes.iter().find(is_it) {
                 let sql = CreateIndex::parse(&index.step.sql).map(|create| create.stored_sql(None));
                 rename_statistics(conn, &object.name, index.name)?;
-                edited.push(Object { name: index.name.to_owned(), sql, ..object });
+                edited.push(Object { name: index.name.into(), sql, ..object });
             } else if let Some(sql) = self.restore_names(&object) {
                 edited.push(Object { sql: Some(sql), ..object });
             }
@@ -200,7 +202,7 @@ impl<'s> Reservation<'s> {
         let tokens = sql.tokens();
         let restore = |position: usize| {
             let name = tokens.name(position);
-            let column = self.columns.iter().find(|column| column.working_name == name)?;
+            let column = self.columns.iter().find(|column| column.working_name == name.as_str())?;
             let spelling = match object.kind.as_str() {
                 "table" => column.step.sql[column.find_name()].to_owned(),
                 _ => ident(column.name),

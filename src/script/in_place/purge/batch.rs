@@ -303,7 +303,7 @@ impl Batch<'_, '_> {
         let mut mark = mark.unwrap_or_default();
         let row = LeftRow {
             line: step.statement.line,
-            table: table.name.clone(),
+            table: table.name.to_string(),
             key: shown_marked(self.conn, table, key, &mark)?,
             reason: reason.to_owned(),
             matches,

@@ -212,7 +212,7 @@ pub(super) fn selects_same_rows(earlier: &Batched, delete: &Batched) -> bool {
     // Every DELETE reads the keys of its rows.
     let is_cell = |name: &&String| own.column(name).is_some_and(|one| one.key_position == 0);
     let cells = delete.own_reads.iter().filter(is_cell).cloned();
-    reads.entry(own.name.clone()).or_default().extend(cells);
+    reads.entry(own.name.to_string()).or_default().extend(cells);
     let is_read = |(table, columns): (&String, &BTreeSet<String>)| {
         earlier.other_reads.get(table).is_some_and(|read| read.is_superset(columns))
     };
@@ -222,7 +222,8 @@ pub(super) fn selects_same_rows(earlier: &Batched, delete: &Batched) -> bool {
     }
     // One column only links the rows, as in a test for orphans.
     let repeats_lookup = changed.iter().any(|lookup @ (_, columns)| {
-        is_read(lookup) && (columns.len() > 1 || earlier.other_reads.contains_key(&own.name))
+        is_read(lookup)
+            && (columns.len() > 1 || earlier.other_reads.contains_key(own.name.as_str()))
     });
     if repeats_lookup {
         reads.iter().all(|read @ (_, columns)| columns.is_empty() || is_read(read))

@@ -40,7 +40,7 @@ impl Catalog<'_> {
 
     /// Whether the statement's `WITH` clause defines `name`.
     pub fn is_defined(self, name: &str) -> bool {
-        self.clauses.with_names.iter().any(|one| one.eq_ignore_ascii_case(name))
+        self.clauses.with_names.iter().any(|one| one == name)
     }
 
     /// The query of a subquery, a view or a common table expression, unless that renames its columns or is recursive.
@@ -51,8 +51,7 @@ impl Catalog<'_> {
         if self.is_defined(&source.name) {
             let tokens = Tokens::new(&self.clauses.with).ok()?;
             let mut items = tokens.items(tokens.skip(1, "recursive")..tokens.all().end).into_iter();
-            let item =
-                items.find(|item| tokens.name(item.start).eq_ignore_ascii_case(&source.name))?;
+            let item = items.find(|item| tokens.name(item.start) == source.name)?;
             let open = tokens.find(item, "(").filter(|open| tokens.is_subquery(*open))?;
             let query = ParsedSql::new(tokens.text(tokens.inside(open)));
             return (!query.mentions(&[&source.name])).then(|| inline_windows(&query));

@@ -79,7 +79,7 @@ impl<'s> Purges<'s> {
     /// group to another, and their batches have different moments.
     pub fn first_comparing_twins(&self) -> Option<Obstacle<'s>> {
         let has_twins = |sweep: &Sweep| {
-            sweep.reads.contains_key(&sweep.selection.table.name)
+            sweep.reads.contains_key(sweep.selection.table.name.as_str())
                 && sweep.groups.as_ref().is_some_and(|groups| groups.terms.len() > 1)
         };
         let purge = self.all.iter().find(|purge| purge.sweeps.iter().any(has_twins))?;
@@ -134,13 +134,13 @@ impl<'s> Purges<'s> {
             Verb::Insert | Verb::Update => one.reads(),
         });
         if self.repeats && earlier.steps.len() == 1 {
-            looked_up.retain(|table, _| !table.eq_ignore_ascii_case(&first.clauses.table));
+            looked_up.retain(|table, _| table != first.clauses.table);
         }
         let is_affected = if self.repeats {
             earlier.reaches(&second.other_reads) && !later.only_looks_for_absence()
         } else {
             earlier.reaches(&later.all_reads(Batched::reads))
-                || first.clauses.table.eq_ignore_ascii_case(&second.clauses.table)
+                || first.clauses.table == second.clauses.table
         };
         is_affected || later.reaches(&looked_up) || selects_same_rows(first, second)
     }

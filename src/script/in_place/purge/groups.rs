@@ -70,11 +70,8 @@ impl Groups {
 
     fn of_subquery(catalog: Catalog<'_>, select: &Select, outer: &Selection) -> Option<Self> {
         let table = &outer.table;
-        let own: Vec<&Source> = select
-            .sources
-            .iter()
-            .filter(|one| one.name.eq_ignore_ascii_case(&table.name))
-            .collect();
+        let own: Vec<&Source> =
+            select.sources.iter().filter(|one| one.name == table.name).collect();
         let source = own.first()?;
         let is_own = |column: &ColumnName| {
             column.fits(&outer.alias) || own.iter().any(|source| column.fits(&source.alias))
@@ -149,8 +146,7 @@ fn hides_comparison(catalog: Catalog<'_>, sql: &str, table: &str, depth: usize) 
         let end = tokens.find(start..last, ") union except intersect").unwrap_or(last);
         let text = tokens.text(start..end);
         let Some(select) = Select::parse(text) else {
-            let is_source =
-                |at: usize| tokens.name(at).eq_ignore_ascii_case(table) && !tokens.is(at + 1, ".");
+            let is_source = |at: usize| tokens.name(at) == table && !tokens.is(at + 1, ".");
             return tokens.outer(start..end).any(is_source);
         };
         let named = select.sources.iter().filter(|source| source.subquery.is_none());
@@ -183,7 +179,7 @@ fn added_values(insert: &Batched, select: &Select, terms: &[String]) -> Option<V
     if has_clauses || !select.having.is_empty() || !insert.effects.triggers.is_empty() {
         return None;
     }
-    let target = insert.clauses.alias.as_ref().unwrap_or(&insert.clauses.table);
+    let target = insert.clauses.alias.as_deref().unwrap_or(&insert.clauses.table);
     let mut sets = split_list(&unqualify(tokens.text(set + 1..tokens.all().end), target));
     let mut conflict = match tokens.word(2) {
         "(" => split_list(tokens.text(tokens.inside(2))),

@@ -83,7 +83,7 @@ impl<'l> Latecomers<'l> {
                 stored.columns()
             ),
             is_indexed: catalog.is_search(&whole),
-            whole: sweep.reads.contains_key(&table.name).then_some(whole),
+            whole: sweep.reads.contains_key(table.name.as_str()).then_some(whole),
             is_divisible: groups.divisible_at.is_some(),
         }))
     }

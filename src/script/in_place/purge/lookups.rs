@@ -11,6 +11,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::replace::unique_keys;
 use crate::migration::script::ParsedSql;
+use crate::text::name::SqlName;
 use crate::text::select::{ColumnName, Membership, Select, Source, split_terms};
 use crate::text::tokens::Tokens;
 
@@ -50,7 +51,7 @@ pub(super) fn are_shared(catalog: Catalog<'_>, statement: &Batched, selection: &
 /// Whether the cascades and triggers of `delete` change what its condition reads in another table for other rows. The
 /// children of a deleted row do not count, if the condition reads the only foreign key by which they belong to it.
 pub(super) fn are_changed_by_deletes(conn: &Connection, delete: &Batched) -> bool {
-    let is_own = |table: &str| delete.clauses.table.eq_ignore_ascii_case(table);
+    let is_own = |table: &str| delete.clauses.table == table;
     let mut others = delete.other_reads.clone();
     others.retain(|table, _| !is_own(table));
     let mut changed = Reads::new();
@@ -61,13 +62,10 @@ pub(super) fn are_changed_by_deletes(conn: &Connection, delete: &Batched) -> boo
         return false;
     }
     let Ok(mut keys) = ForeignKey::all(conn) else { return true };
-    keys.retain(|key| {
-        is_own(&key.parent) || changed.keys().any(|table| table.eq_ignore_ascii_case(&key.parent))
-    });
+    keys.retain(|key| is_own(&key.parent) || changed.keys().any(|table| table == key.parent));
     !changed.iter().all(|(table, read)| {
-        let is_read =
-            |(name, _): &(String, String)| read.iter().any(|it| it.eq_ignore_ascii_case(name));
-        let mut own = keys.iter().filter(|key| key.child.eq_ignore_ascii_case(table));
+        let is_read = |(name, _): &(SqlName, SqlName)| read.iter().any(|it| it == name);
+        let mut own = keys.iter().filter(|key| key.child == table);
         own.next().is_some_and(|key| key.columns.iter().all(is_read)) && own.next().is_none()
     })
 }
@@ -76,7 +74,7 @@ pub(super) fn are_changed_by_deletes(conn: &Connection, delete: &Batched) -> boo
 /// children of some rows then changes it for no other row.
 pub(super) fn read_only_own_children(catalog: Catalog<'_>, root: &Selection, link: &Link) -> bool {
     let children = Children { catalog, root, link };
-    link.parent[0].eq_ignore_ascii_case(&root.table.name)
+    link.parent[0] == root.table.name
         && catalog.is_unique(&root.table, &link.parent[1])
         && root.limit.is_empty()
         && root.conditions.iter().all(|term| children.are_own_in(term, 0))
@@ -103,9 +101,8 @@ impl Children<'_> {
                 && self.is_key(&member.column)
                 && Select::parse(&member.query).is_some_and(|select| self.lists_parents(&select))
         });
-        let reads_children = |select: &&Select| {
-            select.sources.iter().any(|one| one.name.eq_ignore_ascii_case(&self.link.child[0]))
-        };
+        let reads_children =
+            |select: &&Select| select.sources.iter().any(|one| one.name == self.link.child[0]);
         let mut others = selects.iter().skip(usize::from(is_member)).filter(reads_children);
         others.all(|select| self.is_correlated(select, selects.len() == 1))
     }

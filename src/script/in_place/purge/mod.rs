@@ -233,7 +233,7 @@ fn pick(
             change.rows_total = picks.keys;
         }
     }
-    (current.driver, current.picks) = (Some(sweep.selection.table.name.clone()), Some(picks));
+    (current.driver, current.picks) = (Some(sweep.selection.table.name.to_string()), Some(picks));
     let done = runner.transact(|conn, ledger| {
         let is_first = ledger.current().is_none();
         ledger.begin_statement(current)?;

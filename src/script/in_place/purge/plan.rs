@@ -164,7 +164,7 @@ impl<'p> Purge<'p> {
         }
         for (at, orphans) in tied.iter().filter_map(|one| Some((one.at, one.orphans.clone()?))) {
             let mut sweep = self.plan_sweep(conn, (at, at), orphans, Vec::new())?;
-            let parents = sweep.reads.entry(root.table.name.clone()).or_default();
+            let parents = sweep.reads.entry(root.table.name.to_string()).or_default();
             parents.extend(self.statements[last].own_reads.iter().cloned());
             sweeps.push(sweep);
         }
@@ -258,14 +258,14 @@ impl<'p> Purge<'p> {
     /// The query for the cells that the `ORDER BY` of `limited` names, unless the purge itself may change them.
     fn place_query(&self, limited: &Selection) -> Option<RowQuery> {
         let (table, order) = (&limited.table, ParsedSql::new(&limited.limit));
-        let names = table.columns.iter().map(|column| column.name.clone());
+        let names = table.columns.iter().map(|column| column.name.to_string());
         let named: Vec<String> = names.filter(|name| order.mentions(&[name])).collect();
         let used = table.with_bases(&named);
         let is_updated = |column: &String| {
             let mut writes = self.statements.iter().flat_map(|statement| statement.writes());
             writes.any(|(name, writes)| *name == table.name && writes.updates.contains(column))
         };
-        let stored = table.stored_columns().map(|column| column.name.clone());
+        let stored = table.stored_columns().map(|column| column.name.to_string());
         let columns: Vec<String> =
             stored.filter(|column| used.contains(column) && !is_updated(column)).collect();
         (!columns.is_empty()).then(|| RowQuery::new(table, &columns))
@@ -287,9 +287,9 @@ impl<'p> Purge<'p> {
     fn deletes_own_children(&self, conn: &Connection, sweep: &Sweep, tied: &Tied) -> bool {
         let (one, root) = (self.statements[tied.at], self.statements[sweep.selecting]);
         let mut others = root.reads();
-        others.retain(|table, _| !table.eq_ignore_ascii_case(&one.clauses.table));
+        others.retain(|table, _| table != one.clauses.table);
         let is_own = |link: &Link| {
-            link.child[0].eq_ignore_ascii_case(&one.clauses.table)
+            link.child[0] == one.clauses.table
                 && lookups::read_only_own_children(
                     self.catalog(conn, sweep.selecting),
                     &sweep.selection,
@@ -322,9 +322,9 @@ impl<'p> Purge<'p> {
         // An action that only resets a reference matters if a statement reads that.
         let is_reference_read = |key: &ForeignKey| {
             let reads = self.statements.iter().flat_map(|one| one.reads());
-            let own = reads.filter(|(table, _)| table.eq_ignore_ascii_case(&key.child));
+            let own = reads.filter(|(table, _)| table == key.child);
             own.flat_map(|(_, columns)| columns)
-                .any(|name| key.columns.iter().any(|(from, _)| from.eq_ignore_ascii_case(&name)))
+                .any(|name| key.columns.iter().any(|(from, _)| from == name))
         };
         let acts = |key: &&ForeignKey| {
             key.on_delete == Action::Cascade
@@ -336,7 +336,7 @@ impl<'p> Purge<'p> {
             let mut own: Vec<&Link> = links.iter().copied().chain(&acting).collect();
             own.retain(|link| link.child[0].eq_ignore_ascii_case(table));
             own.dedup();
-            own.len() <= usize::from(!table.eq_ignore_ascii_case(&sweep.selection.table.name))
+            own.len() <= usize::from(table != sweep.selection.table.name)
         };
         let condition = self.statements[sweep.selecting].reads();
         let is_apart = |tied: &Tied| {
@@ -356,9 +356,7 @@ impl<'p> Purge<'p> {
                 && (one.reached(&condition).is_none()
                     || has_one_key(&one.clauses.table)
                         && self.deletes_own_children(conn, sweep, tied))
-                && read.all(|table| {
-                    table.eq_ignore_ascii_case(&one.clauses.table) || has_one_key(table)
-                })
+                && read.all(|table| table == one.clauses.table || has_one_key(table))
                 && (!is_insert
                     || writers == 1
                         && (tied.at == sweep.selecting || !sweep.tied.iter().any(is_read)))

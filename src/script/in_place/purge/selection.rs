@@ -34,7 +34,7 @@ impl Selection {
         let Body::Delete(filter) = &batched.clauses.body else { return None };
         let table = batched.target.clone()?;
         Some(Self {
-            alias: batched.clauses.alias.clone().unwrap_or_else(|| table.name.clone()),
+            alias: batched.clauses.alias.clone().unwrap_or_else(|| table.name.to_string()),
             conditions: split_terms(filter.condition.as_deref().unwrap_or_default(), "and"),
             limit: filter.order.clone(),
             table,

@@ -47,8 +47,7 @@ pub(super) fn find(catalog: Catalog<'_>, selection: &Selection) -> Option<Groups
     names.extend(listed_columns(&condition, &table.name));
     // The rows that refer to a unique column are children.
     let columns = table.columns.iter().map(|column| &column.name).filter(|column| {
-        names.iter().any(|name| name.eq_ignore_ascii_case(column))
-            && !catalog.is_unique(table, column)
+        names.iter().any(|name| name == *column) && !catalog.is_unique(table, column)
     });
     let terms: Vec<String> = columns.map(|column| ident(column)).collect();
     (!terms.is_empty()).then_some(Groups { terms, divisible_at: None })

@@ -92,7 +92,7 @@ impl<'s> Sweeper<'s> {
         let (table, read) = (&sweep.selection.table, &purge.statements[sweep.selecting].own_reads);
         create_batch(conn, table)?;
         let is_whole = picks.are_whole[sweep.selecting]
-            || sweep.reads.contains_key(&table.name)
+            || sweep.reads.contains_key(table.name.as_str())
             || !purge.statements[sweep.selecting].query.calls.is_empty();
         let mut placed_by = placing_labels(purge.catalog(conn, sweep.selecting), sweep);
         placed_by.extend(read.iter().filter(|_| is_whole).map(|name| label(name)));
@@ -126,7 +126,10 @@ impl<'s> Sweeper<'s> {
             written,
             latecomers: latecomers.transpose()?.flatten(),
             read: read.iter().map(|name| label(name)).collect(),
-            placed_by: (placed_by, picks.seen.get(&table.name).copied().unwrap_or_default()),
+            placed_by: (
+                placed_by,
+                picks.seen.get(table.name.as_str()).copied().unwrap_or_default(),
+            ),
             lists_rejected: is_whole,
             copied_sql: sweep.copied.as_ref().map(|copied| {
                 let check = narrow::check_sql(purge.catalog(conn, sweep.deleting), copied);
@@ -572,7 +575,7 @@ fn placing_labels(catalog: Catalog<'_>, sweep: &Sweep) -> BTreeSet<String> {
     let limit = sweep.selection.inner(catalog).map(|inner| inner.limit);
     let terms = sweep.groups.iter().flat_map(|groups| groups.terms.clone());
     let terms = ParsedSql::new(list(terms.chain(limit)));
-    let names = table.columns.iter().map(|column| column.name.clone());
+    let names = table.columns.iter().map(|column| column.name.to_string());
     let named: Vec<String> = names.filter(|name| terms.mentions(&[name])).collect();
     table.with_bases(&named).iter().map(|name| label(name)).collect()
 }

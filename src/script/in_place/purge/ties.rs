@@ -56,7 +56,8 @@ impl Link {
     }
 
     pub fn of_key(key: &ForeignKey) -> Self {
-        let (from, to): (Vec<_>, Vec<_>) = key.columns.iter().cloned().unzip();
+        let (from, to): (Vec<_>, Vec<_>) =
+            key.columns.iter().map(|(from, to)| (from.as_str(), to.as_str())).unzip();
         Self::new([&key.child, &from.join(",")], [&key.parent, &to.join(",")])
     }
 }
@@ -83,8 +84,7 @@ impl Tie<'_> {
         let Body::Insert { columns, select: text, upsert, .. } = &clauses.body else { return None };
         let select = Select::parse(text).filter(|select| !select.is_distinct)?;
         let target = batched.target.as_ref().filter(|_| self.is_unaffected(upsert))?;
-        let source =
-            select.sources.iter().find(|one| one.name.eq_ignore_ascii_case(&root.table.name));
+        let source = select.sources.iter().find(|one| one.name == root.table.name);
         let mut tied = Tied::default();
         // A join may give one row several copies, which collide with each other.
         let may_collide =
@@ -103,7 +103,7 @@ impl Tie<'_> {
         }
         let select = self.restrict_select(select, &mut tied.links, 0)?.sql();
         let conflict = clauses.conflict.as_ref().map_or_default(|word| format!("OR {word}"));
-        let alias = ident(clauses.alias.as_ref().unwrap_or(&target.name));
+        let alias = ident(clauses.alias.as_deref().unwrap_or(&target.name));
         let (with, table) = (&clauses.with, target.sql());
         tied.rows_sql = format!("{with} {select}");
         tied.sql = format!(
@@ -165,8 +165,7 @@ impl Tie<'_> {
     /// Removes the root's condition from `select`. Returns the source that is the root's table, and its restriction.
     fn take_condition(&self, select: &mut Select) -> Option<(Source, String)> {
         let table = &self.root.table;
-        let source =
-            select.sources.iter().find(|one| one.name.eq_ignore_ascii_case(&table.name))?.clone();
+        let source = select.sources.iter().find(|one| one.name == table.name)?.clone();
         self.catalog.table(&source)?;
         let own = |sql: &String| normalize(sql, &source.alias);
         for root in std::iter::once(self.root.clone()).chain(self.root.inner(self.catalog)) {

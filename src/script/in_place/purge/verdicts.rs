@@ -93,7 +93,7 @@ pub(super) struct Verdicts<'v> {
 pub(super) fn last_notes(conn: &Connection, marks: &[RowStates]) -> Result<LastNotes, DbError> {
     marks
         .iter()
-        .map(|one| Ok((one.table.name.clone(), one.write_log.last_notes(conn)?.0)))
+        .map(|one| Ok((one.table.name.to_string(), one.write_log.last_notes(conn)?.0)))
         .collect()
 }
 
@@ -275,7 +275,7 @@ impl<'v> Verdicts<'v> {
         let mut is_outdated = self.reads_virtual_table && has_company;
         for (marks, matters) in &self.watched {
             let (last, drained) = marks.write_log.last_notes(conn)?;
-            let seen = self.seen.insert(marks.table.name.clone(), last).unwrap_or_default();
+            let seen = self.seen.insert(marks.table.name.to_string(), last).unwrap_or_default();
             let notes = marks.write_log.notes();
             let sql = format!(
                 "SELECT 1 FROM (SELECT * FROM {notes} ORDER BY rowid DESC LIMIT ?1) \

@@ -32,7 +32,7 @@ pub(crate) fn list_contested(
     let mut deciding = Collisions::all(runner.job.conn(), &marks.table)?.columns().to_vec();
     if let Body::Insert { upsert, .. } = &batched.clauses.body {
         let upsert = ParsedSql::new(upsert);
-        let names = marks.table.columns.iter().map(|column| column.name.clone());
+        let names = marks.table.columns.iter().map(|column| column.name.to_string());
         deciding.extend(names.filter(|name| upsert.mentions(&[name])));
     }
     let deciding: BTreeSet<String> =
@@ -76,7 +76,7 @@ pub(crate) fn list_late(runner: &mut Runner<'_, '_>, writer: &Writer<'_>) -> Res
 /// Whether a trigger writes an ordinary table other than the statement's own, or a virtual table resolves conflicts.
 fn has_hidden_order(runner: &Runner<'_, '_>, batched: &Batched) -> Result<bool, DbError> {
     for (table, _) in batched.effects.triggers.values().flatten() {
-        if !table.eq_ignore_ascii_case(&batched.clauses.table)
+        if table != batched.clauses.table
             && db::relation(runner.job.conn(), table)?.is_some_and(|[kind, ..]| kind == "table")
         {
             return Ok(true);

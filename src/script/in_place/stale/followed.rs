@@ -69,7 +69,7 @@ impl Unmatched<'_> {
         ledger.leave(
             conn,
             step.position,
-            &LeftRow { line, table, key, reason, matches: Some(true) },
+            &LeftRow { line, table: table.into(), key, reason, matches: Some(true) },
         )?;
         Ok(true)
     }

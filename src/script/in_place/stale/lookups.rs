@@ -70,7 +70,7 @@ impl Dependences {
             self.0.entry(table).or_default().add(dependence);
         }
         if let Some(target) = batched.target.as_ref().filter(|_| batched.resolves_conflicts()) {
-            self.0.entry(target.name.clone()).or_default().deletes = true;
+            self.0.entry(target.name.to_string()).or_default().deletes = true;
         }
     }
 
@@ -111,7 +111,7 @@ pub(super) fn list(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
                         .then_some((LOOKED_UP, false)))
                 })?;
             }
-            if let Some(later) = later.0.get(&marks.table.name).filter(|_| !is_followed) {
+            if let Some(later) = later.0.get(marks.table.name.as_str()).filter(|_| !is_followed) {
                 case.list_between(runner, later)?;
             }
         }
@@ -137,7 +137,7 @@ impl Case<'_> {
 
     /// What it reads in other rows of the table.
     fn find_lookups(&self) -> Option<Dependence> {
-        let columns = self.batched.other_reads.get(&self.marks.table.name)?;
+        let columns = self.batched.other_reads.get(self.marks.table.name.as_str())?;
         Some(Dependence { cells: labels(columns), inserts: true, deletes: true })
     }
 
@@ -146,12 +146,15 @@ impl Case<'_> {
         // A statement without a driver has all these tables as its sources.
         let has_values = self.batched.verb != Verb::Delete && self.batched.driver().is_some();
         let lookups = self.find_lookups().filter(|_| has_values)?;
-        Some(match delete.and_then(|delete| delete.reads().remove(&self.marks.table.name)) {
-            Some(checked) => {
-                Dependence { cells: &lookups.cells - &labels(&checked), ..Dependence::default() }
-            }
-            None => lookups,
-        })
+        Some(
+            match delete.and_then(|delete| delete.reads().remove(self.marks.table.name.as_str())) {
+                Some(checked) => Dependence {
+                    cells: &lookups.cells - &labels(&checked),
+                    ..Dependence::default()
+                },
+                None => lookups,
+            },
+        )
     }
 
     /// Whether a write may have come after the statement had looked up the row.
@@ -184,11 +187,11 @@ impl Case<'_> {
             let has = |read: &BTreeSet<String>, name: &str| {
                 read.iter().any(|one| one.eq_ignore_ascii_case(name))
             };
-            self.batched.driver().is_some_and(|it| it.name.eq_ignore_ascii_case(&reference.child))
-                && reference.parent.eq_ignore_ascii_case(&table.name)
-                && id.eq_ignore_ascii_case(&table.key[0].name)
+            self.batched.driver().is_some_and(|it| it.name == reference.child)
+                && reference.parent == table.name
+                && id == table.key[0].name
                 && has(own_reads, column)
-                && other_reads.get(&table.name).is_some_and(|read| has(read, id))
+                && other_reads.get(table.name.as_str()).is_some_and(|read| has(read, id))
         };
         let is_appended =
             matches!((key, write_log.last_id), (Key::Integer(id), Some(last)) if *id > last);
@@ -239,7 +242,7 @@ impl Case<'_> {
     /// Lists the rows whose write the statement may have missed, and on which `later` statements depend.
     fn list_between(&self, runner: &mut Runner<'_, '_>, later: &Dependence) -> Result<()> {
         let Self { step, batched, marks, .. } = *self;
-        let is_target = batched.clauses.table.eq_ignore_ascii_case(&marks.table.name);
+        let is_target = batched.clauses.table == marks.table.name;
         let lookups = self.find_lookups().filter(|_| self.find_values(None).is_none());
         if lookups.is_none() && !is_target {
             return Ok(());

@@ -134,7 +134,7 @@ fn list_marked(
                 let Some((reason, matches)) = judge(conn, key, mark)? else { continue };
                 let row = LeftRow {
                     line: step.statement.line,
-                    table: marks.table.name.clone(),
+                    table: marks.table.name.to_string(),
                     key: shown_marked(conn, &marks.table, key, mark)?,
                     reason: reason.to_owned(),
                     matches: Some(matches),

@@ -44,8 +44,7 @@ pub(super) fn list(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     let is_purged = |table: &str| {
         let mut writes =
             later.iter().filter(|one| one.action == Action::Rows).map(|one| one.text.clauses());
-        writes
-            .any(|one| matches!(one.body, Body::Delete(_)) && one.table.eq_ignore_ascii_case(table))
+        writes.any(|one| matches!(one.body, Body::Delete(_)) && one.table == table)
     };
     for table in
         batched.sources.iter().filter(|table| batched.driver().is_some() || !is_purged(table))
@@ -119,7 +118,7 @@ impl<'j> Judge<'j> {
             columns.iter().any(|name| mark.unread.contains(&label(name)))
         };
         if self.batched.driver().is_none() {
-            let reads = self.batched.other_reads.get(&self.marks.table.name);
+            let reads = self.batched.other_reads.get(self.marks.table.name.as_str());
             return Ok(
                 (mark.is_inserted || reads.is_some_and(is_unread)).then_some((MAY_BE_MISSED, true))
             );
@@ -172,7 +171,7 @@ impl<'j> Judge<'j> {
     fn holds(&self, conn: &Connection, key: &Key, condition: &str) -> Result<bool, DbError> {
         let (table, clauses) = (&self.marks.table, &self.batched.clauses);
         let with = if self.can_evaluate { clauses.with.as_str() } else { "" };
-        let alias = ident(clauses.alias.as_ref().unwrap_or(&table.name));
+        let alias = ident(clauses.alias.as_deref().unwrap_or(&table.name));
         let sql = format!(
             "{with} SELECT 1 FROM main.{} AS {alias} WHERE {} AND ({condition})",
             table.sql(),

@@ -93,7 +93,7 @@ impl Batch<'_> {
                     driver.map_or(&self.batched.clauses.table, |driver| &driver.name).clone();
                 let row = LeftRow {
                     line: self.step.statement.line,
-                    table,
+                    table: table.into(),
                     key: shown(conn, driver, key)?,
                     reason,
                     matches,

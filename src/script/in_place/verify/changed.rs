@@ -84,7 +84,7 @@ impl Changed {
         let has_collation = self.collated_shapes(conn, &block)?;
         let hash = |entry: &Entry, key: &Key| {
             let key = if has_collation[entry.shape] { folded(key) } else { key.clone() };
-            self.hasher.hash_one((&block.shapes[entry.shape].table, key))
+            self.hasher.hash_one((block.shapes[entry.shape].table.as_str(), key))
         };
         let differing = differing(conn, &block, &mut self.tables)?;
         // Fingerprints are taken at the end of a transaction, so within a record the deletions come first.

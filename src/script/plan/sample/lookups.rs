@@ -16,7 +16,7 @@ pub(super) fn needs_no_copy(
     steps: &[&Step],
 ) -> Result<bool, DbError> {
     let mut others = Objects::of(source).kinds(&["view", "trigger"]).all()?;
-    others.retain(|object| !object.table.eq_ignore_ascii_case(table));
+    others.retain(|object| object.table != table);
     let definitions: Vec<ParsedSql> = others
         .iter()
         .map(|object| ParsedSql::new(object.sql.clone().unwrap_or_default()))
@@ -39,9 +39,7 @@ pub(super) fn needs_no_copy(
             Action::Schema(Ddl::Create { kind, .. }) if kind == "view" || kind == "trigger" => {
                 step.sql.mentions(&names)
             }
-            Action::Schema(Ddl::Drop { name, .. }) => {
-                own.iter().any(|own| own.eq_ignore_ascii_case(name))
-            }
+            Action::Schema(Ddl::Drop { name, .. }) => own.iter().any(|own| own == name),
             Action::Schema(Ddl::Create { .. } | Ddl::AddColumn { .. }) => false,
             // `SQLite` then compiles every view and trigger.
             Action::Schema(_) => !readers.is_empty(),
@@ -58,7 +56,7 @@ pub(super) fn needs_no_copy(
 /// Whether `sql` has `main.table`.
 fn is_qualified(sql: &ParsedSql, table: &str) -> bool {
     let tokens = sql.tokens();
-    let is_name = |at: usize, name: &str| tokens.name(at).eq_ignore_ascii_case(name);
+    let is_name = |at: usize, name: &str| tokens.name(at) == name;
     let mut ends = tokens.all().skip(2);
     ends.any(|at| tokens.is(at - 1, ".") && is_name(at - 2, "main") && is_name(at, table))
 }

@@ -15,6 +15,7 @@ use crate::plan::trial::scaled;
 use crate::runner::log::block::compress;
 use crate::statement::key::Key;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::select::Select;
 
 /// So much of one value shows how well those of its column are compressed.
@@ -28,8 +29,8 @@ pub(in crate::plan) struct Unseen(Vec<Value>);
 
 #[derive(Clone)]
 struct Value {
-    table: String,
-    column: String,
+    table: SqlName,
+    column: SqlName,
     bytes: u64,
     /// How likely it is to be there after the statements so far.
     chance: f64,
@@ -39,11 +40,11 @@ struct Value {
 
 impl Value {
     fn is_in(&self, table: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table)
+        self.table == table
     }
 
     fn is_of(&self, table: &str, column: &str) -> bool {
-        self.is_in(table) && self.column.eq_ignore_ascii_case(column)
+        self.is_in(table) && self.column == column
     }
 
     fn expected_bytes(&self) -> u64 {
@@ -72,7 +73,7 @@ impl Unseen {
         table: &Table,
         key: &Key,
     ) -> Result<(), DbError> {
-        let names: Vec<&String> = table.stored_columns().map(|column| &column.name).collect();
+        let names: Vec<&str> = table.stored_columns().map(|column| column.name.as_str()).collect();
         let lengths =
             list(names.iter().map(|name| format!("ifnull(octet_length({}), 0)", ident(name))));
         let select =
@@ -96,7 +97,7 @@ impl Unseen {
                 ratio(compress(&part)?.len() as u64, part.len() as u64).min(1.0)
             }
         };
-        let (table, column) = (table.name.clone(), column.clone());
+        let (table, column) = (table.name.clone(), column.into());
         self.0.push(Value { table, column, bytes, chance: 1.0, compressed });
         Ok(())
     }
@@ -154,8 +155,8 @@ impl Unseen {
         for value in self.0.iter_mut().filter(|value| value.is_in(&driver.name)) {
             let (is_stored, is_logged) = match batched.verb {
                 Verb::Insert => (batched.query.selects(&value.column), false),
-                Verb::Update if batched.query.sets.contains(&value.column) => {
-                    (batched.value_reads.contains(&value.column), true)
+                Verb::Update if batched.query.sets.iter().any(|name| name == value.column) => {
+                    (batched.value_reads.contains(value.column.as_str()), true)
                 }
                 Verb::Update => (true, false),
                 Verb::Delete => (false, true),
@@ -180,14 +181,18 @@ impl Unseen {
             }
             let mut receivers = list_receivers(conn, batched, &value.column);
             if batched.verb == Verb::Update {
-                receivers.retain(|column| !column.eq_ignore_ascii_case(&value.column));
+                receivers.retain(|column| column != value.column);
                 taken.stored += bytes * receivers.len() as u64;
             } else if is_stored && receivers.is_empty() {
-                receivers.push(value.column.clone());
+                receivers.push(value.column.to_string());
             }
             for column in receivers {
                 taken.grown += bytes;
-                copies.push(Value { table: batched.clauses.table.clone(), column, ..part.clone() });
+                copies.push(Value {
+                    table: batched.clauses.table.clone(),
+                    column: column.into(),
+                    ..part.clone()
+                });
             }
         }
         self.0.extend(copies);
@@ -214,10 +219,14 @@ fn list_receivers(conn: &Connection, batched: &Batched, column: &str) -> Vec<Str
                 return Vec::new();
             };
             let mut names: Vec<String> =
-                table.stored_columns().map(|one| one.name.clone()).collect();
+                table.stored_columns().map(|one| one.name.to_string()).collect();
             if !columns.is_empty() {
                 let listed = ParsedSql::new(columns.as_str());
-                names = listed.names().filter(|name| table.column(name).is_some()).collect();
+                names = listed
+                    .names()
+                    .filter(|name| table.column(name).is_some())
+                    .map(String::from)
+                    .collect();
             }
             let is_aligned = names.len() == outputs.len();
             let pairs = names.into_iter().zip(outputs);

@@ -145,9 +145,8 @@ impl Division<'_> {
         }
         let mut conn = self.template.edit()?;
         watch.follow(&mut conn)?;
-        let is_split = |name: &str| {
-            self.template.tables.values().any(|split| split.table.name.eq_ignore_ascii_case(name))
-        };
+        let is_split =
+            |name: &str| self.template.tables.values().any(|split| split.table.name == name);
         let is_shared = |table: &str| {
             let copy = candidate.copies.iter().find(|copy| copy.table == table);
             copy.and_then(|copy| copy.kept.as_ref()).is_some_and(|kept| !is_split(&kept.source))

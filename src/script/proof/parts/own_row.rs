@@ -122,7 +122,7 @@ fn requires_own_value(condition: &ParsedSql, column: &str) -> bool {
     let sides = [0..sign, sign + 1..end];
     let is_passed = |side: &std::ops::Range<usize>| tokens.is_any(side.start, "new old");
     sides.iter().all(|side| {
-        tokens.column_name(side).is_some_and(|name| name.eq_ignore_ascii_case(column))
+        tokens.column_name(side).is_some_and(|name| name == column)
             && (side.len() == 1 || side.len() == 3 && tokens.is(side.start + 1, "."))
     }) && sides.iter().any(|side| is_passed(side) && side.len() == 3)
         && sides.iter().any(|side| {

@@ -131,7 +131,7 @@ impl<'t> Template<'t> {
         }
         let schema_bytes = conn.value(WHAT, "SELECT sum(length(sql)) FROM sqlite_schema", [])?;
         let indexes = old.into_iter().filter(|object| object.kind == "index");
-        let removed_indexes = indexes.map(|index| index.name).collect();
+        let removed_indexes = indexes.map(|index| index.name.into()).collect();
         Ok(Self { overlay, equipment, tables, removed_indexes, schema_bytes })
     }
 

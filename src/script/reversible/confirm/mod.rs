@@ -226,7 +226,7 @@ fn keeps_columns(
     }
 
     let declared = columns.iter().filter_map(|name| pairing.table.column(name));
-    let names: Vec<String> = declared.map(|column| column.name.clone()).collect();
+    let names: Vec<String> = declared.map(|column| column.name.to_string()).collect();
     let used = pairing.table.with_bases(&names);
     let mut stored = pairing.columns.iter().enumerate().filter(|(_, name)| used.contains(name));
     Ok(stored.all(|(at, name)| pairing.carried_in_heir(down, name).is_some() && !is_lost(at)))

@@ -36,7 +36,7 @@ impl KeyCheck {
     pub fn all(live: &Connection, down: &Down<'_>) -> Result<Vec<Self>, DbError> {
         let (present_keys, mut found) = (ForeignKey::all(live)?, Vec::new());
         for former in ForeignKey::all(&down.former_schema)? {
-            let (own, theirs): (Vec<_>, Vec<_>) = former.columns.iter().cloned().unzip();
+            let (own, theirs) = (former.child_columns(), former.parent_columns());
             let present = present_keys.iter().find(|key| down.continues_key(&former, key)).cloned();
             let is_kept = present.is_some()
                 && keeps_columns(live, down, &former.child, &own)?
@@ -62,8 +62,8 @@ impl KeyCheck {
         if !trial.is_written() {
             return Ok(());
         }
-        let (down, ForeignKey { child, parent, columns, .. }) = (trial.down, &self.former);
-        let (own, theirs): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
+        let (down, ForeignKey { child, parent, .. }) = (trial.down, &self.former);
+        let (own, theirs) = (self.former.child_columns(), self.former.parent_columns());
         let is_in = |query: String| {
             format!("coalesce(({}) IN ({query}), 0)", list((0..own.len()).map(|n| format!("v{n}"))))
         };
@@ -114,8 +114,8 @@ impl KeyCheck {
     /// Before a partial trial goes back: collects the written references, and the keys of the
     /// parents that may be gone.
     pub fn collect_written(&mut self, trial: &Trial<'_>) -> Result<(), DbError> {
-        let (conn, ForeignKey { child, parent, columns, .. }) = (&trial.scratch.conn, &self.former);
-        let (own, theirs): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
+        let (conn, ForeignKey { child, parent, .. }) = (&trial.scratch.conn, &self.former);
+        let (own, theirs) = (self.former.child_columns(), self.former.parent_columns());
         let mut queries = carried_values(trial, child, &own).unwrap_or_default();
 
         let images = |table: &str| recent::images(trial, table);

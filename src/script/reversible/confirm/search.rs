@@ -86,9 +86,12 @@ impl IndexCheck {
 
     /// The query for the key and the indexed cells of each row of `table`. `name` gives the SQL
     /// for a former column.
-    fn select(&self, trial: &Trial<'_>, table: &str, name: &dyn Fn(&String) -> String) -> String {
+    fn select(&self, trial: &Trial<'_>, table: &str, name: &dyn Fn(&str) -> String) -> String {
         let key = key_text(trial.down.old[self.table].table.key.iter().map(|key| name(&key.name)));
-        format!("SELECT {key} AS key, {} FROM {table}", image(self.columns.iter().map(name)))
+        format!(
+            "SELECT {key} AS key, {} FROM {table}",
+            image(self.columns.iter().map(|column| name(column)))
+        )
     }
 
     /// The same for the present table in `schema`, if there is one.
@@ -172,5 +175,5 @@ fn indexed_columns(
         column.key_position > 0
             || texts.iter().any(|sql| sql.mentions(&[&column.name]) || sql.has_any("*"))
     });
-    (!texts.is_empty()).then(|| indexed.map(|column| column.name.clone()).collect())
+    (!texts.is_empty()).then(|| indexed.map(|column| column.name.to_string()).collect())
 }

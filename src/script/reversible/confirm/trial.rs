@@ -28,6 +28,7 @@ use crate::reversible::log::Log;
 use crate::reversible::schema::{definitions, is_ordinary_table};
 use crate::reversible::scratch::{Scratch, loaded_columns};
 use crate::reversible::{is_same, migration, redefine};
+use crate::text::name::SqlName;
 
 /// What the private database gets of the tables that the files use.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -150,7 +151,7 @@ impl<'t> Trial<'t> {
         };
         let steps = || self.back.iter().chain(&self.up).flatten();
         let is_read =
-            |name: String| steps().any(|step| step.ddl().is_none() && step.sql.mentions(&[&name]));
+            |name: SqlName| steps().any(|step| step.ddl().is_none() && step.sql.mentions(&[&name]));
         view(step).is_some() && !steps().filter_map(view).any(is_read)
     }
 
@@ -243,7 +244,9 @@ impl<'t> Trial<'t> {
         for name in &self.loaded {
             self.scratch.copy_rows(&Table::read_to_index(self.live, name)?, "NOT INDEXED")?;
         }
-        for rows in written.filter(|rows| !self.loaded.contains(&rows.log.table.name)) {
+        for rows in
+            written.filter(|rows| !self.loaded.iter().any(|name| name == rows.log.table.name))
+        {
             self.scratch.copy_rows(&rows.log.table, &format!("WHERE {}", rows.selection()))?;
         }
         (0..self.down.old.len()).try_for_each(|number| self.load_loss(number, is_whole))
@@ -305,7 +308,10 @@ impl<'t> Trial<'t> {
     pub fn go_back(&mut self) -> Result<()> {
         let down = self.down;
         let patched = self.subject.rollback.patched.iter().filter_map(|patched| {
-            CarriedTable::of(down, down.old.iter().find(|old| old.table.name == patched.table)?)
+            CarriedTable::of(
+                down,
+                down.old.iter().find(|old| old.table.name.as_str() == patched.table)?,
+            )
         });
         let fills = patched.enumerate().map(|(at, pair)| self.set_aside(at, &pair));
         let fills = fills.collect::<Result<Vec<_>, _>>()?;
@@ -356,7 +362,7 @@ impl<'t> Trial<'t> {
         };
         self.scratch.execute(&sql)?;
         let insert = format!("INSERT INTO main.{} ({columns}) SELECT * FROM {saved}", table.sql());
-        Ok((table.name.clone(), insert))
+        Ok((table.name.to_string(), insert))
     }
 
     fn run(&self, steps: &Rehearsed) -> Result<()> {

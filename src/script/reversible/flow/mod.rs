@@ -12,6 +12,7 @@ use crate::db::{self, KeyKind, Table};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::text::clauses::listed_columns;
 use crate::text::clauses::{Assignment, Body};
+use crate::text::name::SqlName;
 use crate::text::table::CreateTable;
 
 /// A table and one of its columns, as they are before the first statement.
@@ -69,7 +70,7 @@ impl Value {
 
 #[derive(Clone)]
 struct Column {
-    name: String,
+    name: SqlName,
     value: Value,
     /// What further rows have, if a statement has computed them from this column.
     added: Option<Value>,
@@ -78,7 +79,7 @@ struct Column {
 
 impl Column {
     fn new(name: &str, value: Value) -> Self {
-        Self { name: name.to_ascii_lowercase(), value, added: None, is_generated: false }
+        Self { name: name.to_ascii_lowercase().into(), value, added: None, is_generated: false }
     }
 }
 
@@ -119,12 +120,12 @@ impl Relation {
     }
 
     fn value(&self, name: &str) -> Option<&Value> {
-        let found = self.columns.iter().find(|column| column.name.eq_ignore_ascii_case(name));
+        let found = self.columns.iter().find(|column| column.name == name);
         found.map(|column| &column.value)
     }
 
     fn column_mut(&mut self, name: &str) -> Option<&mut Column> {
-        self.columns.iter_mut().find(|column| column.name.eq_ignore_ascii_case(name))
+        self.columns.iter_mut().find(|column| column.name == name)
     }
 
     /// The rows that were computed from the deleted ones may have taken their place.
@@ -141,12 +142,12 @@ impl Relation {
     fn insert(&mut self, names: &[String], result: &Self, unknown: &Value) {
         let stored = self.columns.iter_mut().filter(|column| !column.is_generated);
         for (at, column) in stored.enumerate() {
-            let named = names.iter().position(|name| name.eq_ignore_ascii_case(&column.name));
+            let named = names.iter().position(|name| name == column.name);
             let given = named.or(names.is_empty().then_some(at));
             let mut value = given.map_or(Value::Unset, |at| {
                 result.columns.get(at).map_or(unknown, |given| &given.value).clone()
             });
-            if self.id.as_ref() == Some(&column.name) && value.sources().is_empty() {
+            if self.id.as_deref() == Some(&column.name) && value.sources().is_empty() {
                 value = Value::Arbitrary(BTreeSet::new());
             }
             match self.rows {
@@ -252,10 +253,10 @@ impl Flow {
             }
             Ddl::DropColumn { table, column } => {
                 let columns = &mut self.table_mut(table)?.columns;
-                columns.retain(|other| !other.name.eq_ignore_ascii_case(column));
+                columns.retain(|other| other.name != column);
             }
             Ddl::RenameColumn { table, from, to } => {
-                self.table_mut(table)?.column_mut(from)?.name = to.to_ascii_lowercase();
+                self.table_mut(table)?.column_mut(from)?.name = to.to_ascii_lowercase().into();
             }
             Ddl::Create { .. } | Ddl::Drop { .. } | Ddl::Alter { .. } => {}
         }
@@ -338,7 +339,7 @@ impl Flow {
             let tokens = value.tokens();
             let reads_row = tokens.all().any(|at| {
                 let is_proposed = tokens.is(at.wrapping_sub(1), ".")
-                    && tokens.name(at.wrapping_sub(2)).eq_ignore_ascii_case("excluded");
+                    && tokens.name(at.wrapping_sub(2)) == "excluded";
                 table.value(&tokens.name(at)).is_some() && !is_proposed
             });
             if !reads_row && sql.inserts_values() {
@@ -361,7 +362,7 @@ impl Flow {
 
         let read = tables.iter().filter_map(|name| self.tables.get(name));
         read.flat_map(|table| &table.columns)
-            .filter(|column| columns.contains(&column.name))
+            .filter(|column| columns.contains(column.name.as_str()))
             .fold(start(BTreeSet::new()), |value, column| value.combine(&column.value))
     }
 }

@@ -325,7 +325,7 @@ fn delete_patched(
     rowid: Option<(String, String)>,
 ) -> Result<()> {
     let columns = Table::read_to_index(runner.job.conn(), &tables.patched)?.columns;
-    let key = columns.iter().filter(|one| one.name != ROWID);
+    let key = columns.iter().filter(|one| one.name.as_str() != ROWID);
     let identity: Vec<_> =
         key.map(|one| (ident(&one.name), ident(&one.name))).chain(rowid).collect();
     // A written table without a key cannot go back once its rowids have changed.

@@ -31,11 +31,11 @@ pub(crate) fn set_indexes_aside(conn: &Connection, patched: &Patched) -> Result<
 pub(crate) fn hand_over(conn: &Connection, patched: &Patched) -> Result<(), DbError> {
     let (holder, mut rows) = (holder(patched), Vec::new());
     for Object { kind, name, .. } in Object::of_table(conn, &patched.table)? {
-        let source = match patched.present_indexes.keys().position(|one| *one == name) {
+        let source = match patched.present_indexes.keys().position(|one| *one == name.as_str()) {
             _ if kind == "table" => patched.rows.clone(),
             Some(at) => format!("{holder}_{at}"),
             // An index without a source makes the exchange fail.
-            None => patched.kept_indexes.get(&name).cloned().unwrap_or_default(),
+            None => patched.kept_indexes.get(name.as_str()).cloned().unwrap_or_default(),
         };
         rows.extend(swapped(conn, &name, &source)?);
     }

@@ -104,7 +104,7 @@ impl Candidate<'_> {
     fn stores_rows_alike(&self, live: &Connection) -> Result<bool, DbError> {
         let (old, new) = (&self.old.table, &self.new.table);
         let twin = Table::read_to_index(live, self.pair.former_rows)?;
-        let names = |table: &Table| table.columns.iter().map(|one| one.name.clone()).collect();
+        let names = |table: &Table| table.columns.iter().map(|one| one.name.to_string()).collect();
         let names: [Vec<String>; 2] = [old, &twin].map(names);
         let was_renumbered = super::schema::was_renumbered(live, self.down.names)?;
         // The copy of a small table is no twin: it has neither the key nor the defaults.
@@ -162,7 +162,7 @@ impl Candidate<'_> {
         let (mut present, mut kept) =
             (Index::of_table(live, &self.new.table.name)?, Index::of_table(live, rows)?);
         let mut stored =
-            Patched { table: table.name.clone(), rows: rows.to_owned(), ..Patched::default() };
+            Patched { table: table.name.to_string(), rows: rows.to_owned(), ..Patched::default() };
         let mut unique = Vec::new();
         for index in Index::of_table(&self.down.former_schema, &table.name)? {
             let is_alike =

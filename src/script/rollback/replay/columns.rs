@@ -25,6 +25,7 @@ use crate::rollback::long_drop::{drop_within_limit, estimate_drop};
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::{Runner, replicated};
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// How often the copies begin again because the application has written a column and reset it.
 const ATTEMPTS_MAX: usize = 3;
@@ -39,7 +40,7 @@ pub(super) type Undo = (i64, Inverse);
 fn estimate(conn: &Connection, undos: &[Undo]) -> Result<Duration, DbError> {
     let mut needed = Duration::ZERO;
     for ddl in undos.iter().filter_map(|(_, inverse)| replicated::removal(inverse)) {
-        let table = ddl.changed_table().unwrap_or_default();
+        let table = ddl.changed_table().map_or("", SqlName::as_str);
         let is_key =
             matches!(&ddl, Ddl::RenameColumn { from, .. } if follow::is_key(conn, table, from)?);
         if !is_key && CrTable::exists(conn, table)? {
@@ -125,7 +126,10 @@ fn list_plain_drops(conn: &Connection, undos: &[Undo]) -> Result<Option<Drops>, 
         {
             needed += estimate_drop(conn, table, 1)?;
             let sql = format!("ALTER TABLE {} DROP COLUMN {}", ident(table), ident(column));
-            drops.push((Ddl::DropColumn { table: table.clone(), column: column.clone() }, sql));
+            drops.push((
+                Ddl::DropColumn { table: table.clone(), column: column.clone().into() },
+                sql,
+            ));
         }
     }
     Ok((!drops.is_empty()).then_some((drops, needed)))
@@ -279,16 +283,17 @@ impl Replay<'_> {
         if let Ddl::Create { kind, name } = ddl
             && kind == "index"
         {
-            let is_dropped = planned.changes.iter().filter_map(Change::ddl).any(|earlier| {
-                matches!(earlier, Ddl::Drop { name: other, .. } if other.eq_ignore_ascii_case(name))
-            });
+            let is_dropped =
+                planned.changes.iter().filter_map(Change::ddl).any(
+                    |earlier| matches!(earlier, Ddl::Drop { name: other, .. } if other == name),
+                );
             return Ok(is_dropped || db::definition(job.conn(), kind, name)?.is_none());
         }
         let mut present = ddl.clone();
         if let Ddl::DropColumn { table, column } | Ddl::RenameColumn { table, from: column, .. } =
             &mut present
         {
-            *column = alter::original_name(&planned.changes, table, column);
+            *column = alter::original_name(&planned.changes, table, column).into();
             planned.is_blocked |= replicated::why_needed(job.conn(), &present, false)?.is_some();
         }
         let Ddl::DropColumn { table, column } = present else { return Ok(true) };
@@ -296,7 +301,7 @@ impl Replay<'_> {
         if table.column(&column).is_none() {
             return Ok(false);
         }
-        let assumption = Assumption::unwritten(table, column);
+        let assumption = Assumption::unwritten(table, column.into());
         if self.written.contains(&id) || !assumption.holds(job)? {
             self.written.insert(id);
             planned.is_blocked |= self.replacements.contains(&id);

@@ -212,10 +212,10 @@ impl Replay<'_> {
         if (record.foreign_keys || ledger.way() == Some(Way::CutOver)) && !enforces {
             let restoring =
                 block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
-            self.unchecked.extend(restoring.map(|shape| shape.table.clone()));
+            self.unchecked.extend(restoring.map(|shape| shape.table.to_string()));
         }
         let deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
-        self.refilled.extend(deleted.map(|shape| shape.table.clone()));
+        self.refilled.extend(deleted.map(|shape| shape.table.to_string()));
         self.restorer.forget_table_ends();
         self.restorer.read_writes(conn, ledger)?;
         let corrections = self.owners.begin_block_sql(conn, block)?;

@@ -100,7 +100,7 @@ pub(super) fn list_own_indexes(
     let mut own = Vec::new();
     for index in Object::of_table(conn, table)? {
         let drop = undos.iter().find(|(id, inverse)| {
-            inverse.dropped_index().is_some_and(|name| name.eq_ignore_ascii_case(&index.name))
+            inverse.dropped_index().is_some_and(|name| name == index.name)
                 && !is_named_after(undos, *id, &index.name)
         });
         if drop.is_some() && !is_last_guard(undos, &index) {
@@ -122,7 +122,7 @@ pub(super) fn is_named_after(undos: &[Undo], id: i64, name: &str) -> bool {
 /// Whether `sql` may use this name.
 pub(super) fn has_name(sql: &str, name: &str) -> bool {
     let Ok(tokens) = Tokens::new(sql) else { return true };
-    tokens.all().any(|at| tokens.name(at).eq_ignore_ascii_case(name))
+    tokens.all().any(|at| tokens.name(at) == name)
 }
 
 /// The lowest and the highest of `keys`.

@@ -23,6 +23,7 @@ use crate::runner::log::block::{Shape, Tables};
 use crate::runner::log::kept::KEPT;
 use crate::runner::wasteful::wasteful_bytes;
 use crate::statement::ledger::Record;
+use crate::text::name::SqlName;
 
 /// So many rows, in at least so many batches, show what the remaining ones will write.
 const MEASURED_ROWS: u64 = 2000;
@@ -159,13 +160,11 @@ fn changes_index(shape: &Shape, index: &Object) -> bool {
 fn may_be_searched(conn: &Connection, index: &Object, logged: &[Shape]) -> Result<bool, DbError> {
     let sql = "SELECT name FROM pragma_index_info(?1) WHERE name NOT NULL";
     let columns: Vec<String> = conn.all("read the schema", sql, [&index.name], |row| row.get(0))?;
-    let is_first = |name: &String| columns.first().is_some_and(|it| it.eq_ignore_ascii_case(name));
-    let is_logged =
-        |table: &str| logged.iter().any(|shape| shape.table.eq_ignore_ascii_case(table));
+    let is_first = |name: &SqlName| columns.first().is_some_and(|it| it == name);
+    let is_logged = |table: &str| logged.iter().any(|shape| shape.table == table);
     let searches = |key: &ForeignKey| {
-        key.parent.eq_ignore_ascii_case(&index.table)
-            && key.columns.iter().any(|(_, parent)| is_first(parent))
-            || key.child.eq_ignore_ascii_case(&index.table)
+        key.parent == index.table && key.columns.iter().any(|(_, parent)| is_first(parent))
+            || key.child == index.table
                 && is_logged(&key.parent)
                 && key.columns.iter().any(|(child, _)| is_first(child))
     };
@@ -189,11 +188,17 @@ fn find_meter(conn: &Connection, shapes: &[Shape], rows: u64) -> Result<Option<M
         {
             scattered.get_or_insert_with(|| shape.table.clone());
         }
-        trees.extend(objects.into_iter().map(|object| object.name));
+        trees.extend(objects.into_iter().map(|object| object.name.to_string()));
     }
     let Some(table) = scattered.filter(|_| rows >= MEASURED_ROWS) else { return Ok(None) };
     trees.sort_unstable();
     trees.dedup();
     let table_bytes = db::size::estimated(conn, &trees)?.iter().sum();
-    Ok(Some(Meter { table, table_bytes, rows_left: rows, bytes_written: 0, latest: (0, 0, 0) }))
+    Ok(Some(Meter {
+        table: table.into(),
+        table_bytes,
+        rows_left: rows,
+        bytes_written: 0,
+        latest: (0, 0, 0),
+    }))
 }

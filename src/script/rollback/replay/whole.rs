@@ -115,7 +115,7 @@ impl Replay<'_> {
         if removal.is_of_table() {
             // A cycle of references ends here too.
             self.undroppable.insert(table.to_ascii_lowercase());
-            let is_other = |key: &Reference| !key.child.eq_ignore_ascii_case(table);
+            let is_other = |key: &Reference| key.child != table;
             while let Some(key) =
                 references_to(runner.job.conn(), table)?.into_iter().find(is_other)
             {

@@ -23,7 +23,7 @@ pub(super) fn keep_usable(conn: &Connection, ledger: &mut Ledger) -> Result<(), 
         // Its triggers name all columns of the table.
         let changes_table = |(_, inverse): &(i64, Inverse)| match inverse {
             Inverse::Drop { name: table, .. } | Inverse::DropColumn { table, .. } => {
-                table.eq_ignore_ascii_case(&write_log.table)
+                table == write_log.table
             }
             Inverse::Execute(_) | Inverse::Impossible(_) => false,
         };

@@ -78,7 +78,7 @@ impl Cycles {
                 let is_update =
                     shape.verb == Verb::Update && entry.former_key.is_none() && !needs_actions;
                 let state = if is_update { State::Untried } else { State::Finished };
-                let rows = all.rows.entry(shape.table.clone()).or_default();
+                let rows = all.rows.entry(shape.table.to_string()).or_default();
                 if rows.entry(entry.key.clone()).or_insert((place, state)).0 == place && is_update {
                     all.untried.push(place);
                 }
@@ -126,7 +126,7 @@ impl Cycles {
     /// Changes the state of an entry, and returns the one that it had.
     fn update(&mut self, (block, at): Place, change: impl Fn(State) -> State) -> State {
         let (block, entry) = (&self.blocks[block], &self.blocks[block].entries[at]);
-        let rows = self.rows.get_mut(&block.shapes[entry.shape].table);
+        let rows = self.rows.get_mut(block.shapes[entry.shape].table.as_str());
         let row = rows.and_then(|rows| rows.get_mut(&entry.key));
         row.map_or(State::Finished, |(_, state)| std::mem::replace(state, change(*state)))
     }
@@ -170,7 +170,7 @@ impl Cycles {
         else {
             return Ok(false);
         };
-        match self.rows.get(&shape.table).and_then(|rows| rows.get(&holder.key)).copied() {
+        match self.rows.get(shape.table.as_str()).and_then(|rows| rows.get(&holder.key)).copied() {
             Some((next, State::Untried)) => self.visit(next),
             Some((first, State::Waiting(depth))) => {
                 // The application may have written that row since an earlier transaction has looked at it.

@@ -88,6 +88,5 @@ fn searches(conn: &Connection, table: &Table, shape: &Shape) -> Result<Vec<Searc
 }
 
 fn names(sql: &str, column: &str) -> bool {
-    Tokens::new(sql)
-        .is_ok_and(|tokens| tokens.all().any(|at| tokens.name(at).eq_ignore_ascii_case(column)))
+    Tokens::new(sql).is_ok_and(|tokens| tokens.all().any(|at| tokens.name(at) == column))
 }

@@ -66,7 +66,7 @@ impl Row<'_> {
 
     /// Whether the file has left a NULL in the key of the row of `entry`, which may be the `logged` one.
     fn has_null_key(&self, (block, entry): (&Block, &Entry), logged: &Found) -> bool {
-        let is_key = |name: &String| self.table.key.iter().any(|key| key.name == *name);
+        let is_key = |name: &String| self.table.key.iter().any(|key| key.name.as_str() == *name);
         let cells = logged.cells.iter().flat_map(|cells| values(cells));
         let mut named = self.shape.guards.iter().chain(&self.shape.columns).zip(cells);
         if logged.is_unchanged(entry) {

@@ -49,7 +49,7 @@ impl Restorer {
             let mark = self.read_mark(conn, &shape.table, key)?;
             let table = self.tables.get(conn, &shape.table)?;
             let declared: Vec<String> =
-                table.iter().flat_map(|table| &table.key).map(|key| key.name.clone()).collect();
+                table.iter().flat_map(|table| &table.key).map(|key| key.name.to_string()).collect();
             if self.is_new((conn, ledger), (&shape.table, key), mark.as_ref(), &declared)? {
                 let is_update = shape.verb == Verb::Update;
                 return Ok(Some(if is_update {
@@ -67,7 +67,8 @@ impl Restorer {
         if shape.verb == Verb::Insert {
             return Ok(None);
         }
-        let references = self.foreign_keys.iter().filter(|key| key.child == shape.table);
+        let references =
+            self.foreign_keys.iter().filter(|key| key.child.as_str() == shape.table.as_str());
         for reference in references.cloned().collect::<Vec<_>>() {
             let children = reference.columns.iter().map(|(child, _)| child);
             let Some(values) = shape.old_values(old, children) else { continue };
@@ -88,7 +89,7 @@ impl Restorer {
         let Some(parent) = parent.filter(|_| !values.0.contains(&Datum::Null)) else {
             return Ok(None);
         };
-        let columns: Vec<String> = reference.columns.iter().map(|(_, name)| name.clone()).collect();
+        let columns = reference.parent_columns();
         if columns.iter().any(|name| parent.column(name).is_none()) {
             return Ok(None);
         }
@@ -100,7 +101,7 @@ impl Restorer {
             .first(WHAT, &sql, params_from_iter(&values.0), |row| Ok(Key::in_row(row, 0..width)))?;
         let Some(key) = found else {
             let is_by_id = parent.key_kind == KeyKind::Integer
-                && matches!(&columns[..], [only] if only.eq_ignore_ascii_case(&parent.key[0].name));
+                && matches!(&columns[..], [only] if only == parent.key[0].name);
             let mark = is_by_id.then(|| self.read_mark(conn, &parent.name, &Key::at(values)));
             let is_deleted = mark.transpose()?.flatten().is_some_and(|mark| mark.is_gone);
             // A row that the file has deleted may yet return, whoever has used its key meanwhile.
@@ -110,7 +111,7 @@ impl Restorer {
                 return Ok(None);
             }
             // Any row that has this key in a later attempt is a new one.
-            self.add_note(conn, ledger, Note::NewRow, &(parent.name, values.to_text()), "")?;
+            self.add_note(conn, ledger, Note::NewRow, &(parent.name.into(), values.to_text()), "")?;
             return Ok(Some(DELETED_PARENT));
         };
         let mark = self.read_mark(conn, &parent.name, &key)?;

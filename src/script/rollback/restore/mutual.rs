@@ -26,7 +26,7 @@ const UNDO: &str = "ROLLBACK TO mutual; RELEASE mutual";
 pub(super) fn list_deferring(conn: &Connection) -> Result<Vec<String>, DbError> {
     let mut tables = Objects::tables(conn).all()?;
     tables.retain(|table| table.definition().to_ascii_lowercase().contains("deferred"));
-    Ok(tables.into_iter().map(|table| table.name).collect())
+    Ok(tables.into_iter().map(|table| table.name.into()).collect())
 }
 
 impl Restorer {
@@ -39,7 +39,8 @@ impl Restorer {
         entry: &Entry,
     ) -> Result<Restored, DbError> {
         let shape = &block.shapes[entry.shape];
-        let defers = shape.verb == Verb::Delete && self.deferring.contains(&shape.table);
+        let defers = shape.verb == Verb::Delete
+            && self.deferring.iter().any(|name| name == shape.table.as_str());
         if !defers || self.list_missing_parents(conn, block, entry)?.is_empty() {
             return self.restore(conn, ledger, block, entry);
         }
@@ -125,7 +126,8 @@ impl Restorer {
     ) -> Result<Vec<Parent>, DbError> {
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
         let mut missing = Vec::new();
-        for key in self.foreign_keys.iter().filter(|key| key.child == shape.table) {
+        for key in self.foreign_keys.iter().filter(|key| key.child.as_str() == shape.table.as_str())
+        {
             if let Some(values) = shape.old_values(old, key.columns.iter().map(|(child, _)| child))
                 && lacks_parent(conn, key, &values)?
             {
@@ -143,6 +145,6 @@ impl Restorer {
             Some(lost_parent(key, &values))
         };
         let keys = self.foreign_keys.iter();
-        keys.filter(|key| key.parent.eq_ignore_ascii_case(&shape.table)).filter_map(name).collect()
+        keys.filter(|key| key.parent == shape.table).filter_map(name).collect()
     }
 }

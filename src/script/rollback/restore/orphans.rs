@@ -17,6 +17,7 @@ use crate::runner::log::orphans::{lacks_parent, parent_hash, read_missing_parent
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// The parents whose absence does not keep a child out, as their hashes.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ impl AbsentParents {
         let inverses = Inverse::all(conn, ledger)?;
         let renames: Vec<Rename> = inverses.iter().filter_map(|(_, one)| one.rename()).collect();
         let former_name = |table: &str| {
-            let mut name = table.to_owned();
+            let mut name = SqlName::from(table);
             for rename in &renames {
                 rename.apply_to_table(&mut name);
             }
@@ -41,10 +42,10 @@ impl AbsentParents {
         };
         let searched = keys.iter().filter(|key| {
             let child = former_name(&key.child);
-            ledger.undo.missing_parents.keys().any(|table| table.eq_ignore_ascii_case(&child))
+            ledger.undo.missing_parents.keys().any(|table| table == child)
         });
         let mut parents = Self {
-            keys: searched.map(|key| (key.clone(), former_name(&key.parent))).collect(),
+            keys: searched.map(|key| (key.clone(), former_name(&key.parent).into())).collect(),
             missing_before: read_missing_parents(conn, ledger)?,
             returning: HashSet::new(),
         };
@@ -90,8 +91,7 @@ impl AbsentParents {
     }
 
     fn hashes_as_parent(&self, shape: &Shape, old: &[u8]) -> Vec<u64> {
-        let keys =
-            self.keys.iter().filter(|(key, _)| key.parent.eq_ignore_ascii_case(&shape.table));
+        let keys = self.keys.iter().filter(|(key, _)| key.parent == shape.table);
         let hashes = keys.filter_map(|(key, table)| {
             let values = shape.old_values(old, key.columns.iter().map(|(_, parent)| parent))?;
             Some(parent_hash(table, &values))
@@ -107,7 +107,9 @@ impl AbsentParents {
         old: &[u8],
     ) -> Result<Vec<(&ForeignKey, u64)>, DbError> {
         let mut deleted = Vec::new();
-        for (key, table) in self.keys.iter().filter(|(key, _)| key.child == shape.table) {
+        for (key, table) in
+            self.keys.iter().filter(|(key, _)| key.child.as_str() == shape.table.as_str())
+        {
             if let Some(values) = shape.old_values(old, key.columns.iter().map(|(child, _)| child))
                 && lacks_parent(conn, key, &values)?
             {

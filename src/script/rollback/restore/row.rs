@@ -108,10 +108,9 @@ impl<'r> Row<'r> {
     /// The parents that exist again only if this entry, whose row is at `key`, is undone.
     pub fn former_parents(&self, key: &Key) -> Result<Vec<Parent>, DbError> {
         let mut parents = Vec::new();
-        let is_own = |key: &&ForeignKey| key.parent.eq_ignore_ascii_case(&self.shape.table);
+        let is_own = |key: &&ForeignKey| key.parent == self.shape.table;
         for reference in self.foreign_keys.iter().filter(is_own) {
-            let columns: Vec<String> =
-                reference.columns.iter().map(|(_, parent)| parent.clone()).collect();
+            let columns = reference.parent_columns();
             if let Some(values) = self.shape.old_values(self.old, columns.iter())
                 && self.would_change(key, &columns)?
             {
@@ -144,8 +143,11 @@ impl<'r> Row<'r> {
         let before = entry.former_key.as_ref().map_or(Ok(now.clone()), |key| self.read(key))?;
         let guards = self.shape.guards.len();
         // Without other cells in its fingerprint, it is the application that has emptied the cell.
-        let covers_others =
-            self.shape.guards.iter().any(|name| self.table.key.iter().all(|key| key.name != *name));
+        let covers_others = self
+            .shape
+            .guards
+            .iter()
+            .any(|name| self.table.key.iter().all(|key| key.name.as_str() != *name));
         Ok(match now {
             _ if before.is_some_and(|row| values(&row).skip(guards).eq(values(self.old))) => {
                 Restored::Yes

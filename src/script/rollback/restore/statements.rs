@@ -39,10 +39,10 @@ impl Statements {
         let numbered = names.iter().zip(table.scan.terms.len() + 1..);
         let sets = list(numbered.map(|(name, number)| format!("{name} = ?{number}")));
         let is_at = table.scan.is_at();
-        let mut added: Vec<String> = table.stored_columns().map(|one| one.name.clone()).collect();
+        let mut added: Vec<String> =
+            table.stored_columns().map(|one| one.name.to_string()).collect();
         added.retain(|name| !shape.guards.iter().any(|guard| guard.eq_ignore_ascii_case(name)));
-        let referring =
-            foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&table.name));
+        let referring = foreign_keys.iter().filter(|key| key.parent == table.name);
         Self {
             shape: shape.clone(),
             query: RowQuery::new(&table, &[&shape.guards[..], &shape.columns].concat()),

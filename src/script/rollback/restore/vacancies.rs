@@ -15,6 +15,7 @@ use crate::runner::log::block::{Block, Entry, Shape};
 use crate::runner::log::orphans::lacks_parent;
 use crate::statement::key::values;
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// A key that rows refer to, and whose row a rollback has deleted.
 pub(in crate::rollback) struct Vacancy {
@@ -33,9 +34,9 @@ impl Vacancy {
     /// restored before refers to it. Otherwise the children belong to a new row that only reuses the key.
     fn is_awaited(&self, block: &Block) -> bool {
         let name = lost_parent(&self.key, &self.values).1;
-        let has_values = |entry: &Entry, table: &str, columns: &[String]| {
+        let has_values = |entry: &Entry, table: &str, columns: &[SqlName]| {
             let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
-            shape.table.eq_ignore_ascii_case(table)
+            shape.table == table
                 && shape
                     .old_values(old, columns.iter())
                     .is_some_and(|old| lost_parent(&self.key, &old).1.eq_ignore_ascii_case(&name))
@@ -58,7 +59,7 @@ impl Restorer {
     pub fn may_replace_parents(&self, block: &Block, shape: &Shape) -> bool {
         shape.verb == Verb::Insert
             && block.shapes.iter().any(|other| other.is_replaced_by(shape))
-            && self.foreign_keys.iter().any(|key| key.parent.eq_ignore_ascii_case(&shape.table))
+            && self.foreign_keys.iter().any(|key| key.parent == shape.table)
     }
 
     /// Undoes the insert `at`, which waits for its children, if earlier entries restore all keys that those refer to.
@@ -77,7 +78,7 @@ impl Restorer {
         let found = self.locate(ledger, &row, (block, entry))?;
         let mut vacancies = Vec::new();
         for key in row.list_references(&found.key)? {
-            let columns: Vec<String> = key.columns.iter().map(|pair| pair.1.clone()).collect();
+            let columns = key.parent_columns();
             let cells = row.cells(&found.key, &columns)?.unwrap_or_default();
             let values = Position(values(&cells).map(Datum::from).collect());
             vacancies.push(Vacancy { at, key: key.clone(), values });

@@ -74,8 +74,12 @@ impl Drain {
             while left > 0
                 && (taken < required || began.elapsed() < budget.time && pages < budget.pages)
             {
-                let step =
-                    marks.drain(conn, pass, self.unused.get(&marks.table.name), STEP_NOTES)?;
+                let step = marks.drain(
+                    conn,
+                    pass,
+                    self.unused.get(marks.table.name.as_str()),
+                    STEP_NOTES,
+                )?;
                 left = if step.notes == 0 { 0 } else { left.saturating_sub(step.notes) };
                 taken += step.notes;
                 pages += step.marks;

@@ -30,9 +30,9 @@ pub(crate) fn of_steps(steps: &[Step]) -> Needs {
 
 pub(crate) fn of_schema_changes(steps: &[Step]) -> Needs {
     let need = |step: &Step| match step.ddl()? {
-        ddl if let Some(table) = ddl.removes_from() => Some((Need::Remove, table.to_owned())),
-        ddl if let Some(table) = ddl.changed_table() => Some((Need::Alter, table.to_owned())),
-        _ => Some((Need::Touch, step.indexed_table()?)),
+        ddl if let Some(table) = ddl.removes_from() => Some((Need::Remove, table.to_string())),
+        ddl if let Some(table) = ddl.changed_table() => Some((Need::Alter, table.to_string())),
+        _ => Some((Need::Touch, step.indexed_table()?.into())),
     };
     steps.iter().filter(|step| step.is_effective).filter_map(need).collect()
 }

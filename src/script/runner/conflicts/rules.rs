@@ -143,7 +143,7 @@ impl Pass {
         let driver = batched.driver()?.name.clone();
         let reads = batched
             .reads()
-            .remove(&driver)
+            .remove(driver.as_str())
             .unwrap_or_default()
             .iter()
             .map(|name| label(name))
@@ -158,7 +158,7 @@ impl Pass {
         Some(Self {
             position,
             verb,
-            driver,
+            driver: driver.into(),
             reads,
             sets,
             compares_now,
@@ -272,7 +272,7 @@ impl RowStates {
 
     /// Finds the marks of `table` among `all`.
     pub fn of<'m>(all: &'m [Self], table: &str) -> Option<&'m Self> {
-        all.iter().find(|marks| marks.table.name.eq_ignore_ascii_case(table))
+        all.iter().find(|marks| marks.table.name == table)
     }
 
     /// Finds the marks of the table whose rows a statement goes through.

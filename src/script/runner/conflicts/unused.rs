@@ -51,7 +51,7 @@ impl Runner<'_, '_> {
                 !is_reserved(name) && !file.iter().any(|one| one.text.mentions(&[name]))
             });
             let unused = unnamed.map(label).filter(|column| !used.contains(column));
-            self.drain.unused.insert(marks.table.name.clone(), unused.collect());
+            self.drain.unused.insert(marks.table.name.to_string(), unused.collect());
         }
         Ok(())
     }
@@ -64,14 +64,16 @@ fn uses_only_its_columns(step: &Step, marks: &RowStates, is_purge: bool) -> bool
         How::Afterwards => true,
         How::Plain { .. } => matches!(step.ddl(), Some(Ddl::Create { .. } | Ddl::AddColumn { .. })),
         How::Batched { batched, .. } => {
-            let is_table = |name: &String| name.eq_ignore_ascii_case(&marks.table.name);
+            let is_table = |name: &str| name == marks.table.name;
             let is_target = is_table(&batched.clauses.table);
             writes_only_its_rows(batched)
                 && match batched.verb {
                     Verb::Update => !batched.moves_rows(),
                     Verb::Insert => !is_target,
                     Verb::Delete if is_purge => marks.write_log.read.is_none(),
-                    Verb::Delete => !is_target && !batched.other_reads.keys().any(is_table),
+                    Verb::Delete => {
+                        !is_target && !batched.other_reads.keys().any(|name| is_table(name))
+                    }
                 }
         }
     }
@@ -91,9 +93,9 @@ fn find_used_labels(
     RowStates { table, write_log, .. }: &RowStates,
 ) -> Result<BTreeSet<String>, DbError> {
     let mut names = Collisions::all(conn, table)?.columns().to_vec();
-    names.extend(table.key.iter().map(|key| key.name.clone()));
+    names.extend(table.key.iter().map(|key| key.name.to_string()));
     for step in steps {
-        names.extend(step.reads().remove(&table.name).unwrap_or_default());
+        names.extend(step.reads().remove(table.name.as_str()).unwrap_or_default());
     }
     names.extend(table.with_bases(&names));
     let read_earlier = write_log.read.iter().flatten().cloned();

@@ -64,14 +64,14 @@ pub(crate) fn forget_removed(ledger: &mut Ledger, step: &Step) {
 
 fn removes_rows(step: &Step, table: &str) -> bool {
     let target = match step.ddl() {
-        Some(Ddl::RenameTable { from, .. }) => Some(from.as_str()),
+        Some(Ddl::RenameTable { from, .. }) => Some(from),
         None if step.statement.action == Action::Rows => {
             let clauses = step.sql.clauses();
-            matches!(clauses.body, Body::Delete(_)).then_some(clauses.table.as_str())
+            matches!(clauses.body, Body::Delete(_)).then_some(&clauses.table)
         }
         _ => step.dropped_table(),
     };
-    target.is_some_and(|name| name.eq_ignore_ascii_case(table))
+    target.is_some_and(|name| name == table)
 }
 
 /// A digest of all rows that does not depend on their order.

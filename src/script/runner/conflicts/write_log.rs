@@ -29,6 +29,7 @@ use crate::job::track::{self, Triggers};
 use crate::migration::script::Ddl;
 use crate::statement::ledger::Ledger;
 pub(crate) use crate::statement::ledger::forms::WriteLog;
+use crate::text::name::SqlName;
 
 const EVENTS: [&str; 3] = ["insert", "update", "delete"];
 
@@ -73,18 +74,16 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
             let is_dropped =
                 |name: &&String| dropped.iter().any(|table| table.eq_ignore_ascii_case(name));
             wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), Role::Written)));
-            dropped.push(part.table.clone());
+            dropped.push(part.table.to_string());
             continue;
         }
         match step.ddl() {
             Some(Ddl::RenameTable { from, to }) => {
                 let names = wanted.iter_mut().map(|(name, _)| name).chain(&mut dropped);
-                names
-                    .filter(|name| name.eq_ignore_ascii_case(to))
-                    .for_each(|name| name.clone_from(from));
+                names.filter(|name| **name == to).for_each(|name| *name = from.to_string());
             }
-            Some(Ddl::DropColumn { table, .. }) => dropped.push(table.clone()),
-            _ => dropped.extend(step.dropped_table().map(str::to_owned)),
+            Some(Ddl::DropColumn { table, .. }) => dropped.push(table.to_string()),
+            _ => dropped.extend(step.dropped_table().map(ToString::to_string)),
         }
         let is_dropped =
             |name: &&String| dropped.iter().any(|table| table.eq_ignore_ascii_case(name));
@@ -121,13 +120,13 @@ pub(crate) fn list_parents(conn: &Connection, steps: &[Step]) -> Result<Vec<Stri
     for key in keys {
         let is_altered = |step: &Step| {
             let altered = step.ddl().and_then(|ddl| ddl.removes_from().or(ddl.changed_table()));
-            altered.is_some_and(|table| table.eq_ignore_ascii_case(&key.parent))
+            altered.is_some_and(|table| table == key.parent)
         };
-        if deleted.iter().any(|table| table.eq_ignore_ascii_case(&key.child))
+        if deleted.iter().any(|table| *table == key.child)
             && !CrTable::exists(conn, &key.child)?
             && steps.iter().all(|step| step.rebuild.is_none() && !is_altered(step))
         {
-            parents.push(key.parent);
+            parents.push(key.parent.into());
         }
     }
     Ok(parents)
@@ -146,9 +145,7 @@ impl Ledger {
                 self.begin_write_log(conn, name, *role)?;
             }
             let mut write_logs = self.write_logs.iter_mut();
-            let Some(write_log) =
-                write_logs.find(|write_log| write_log.table.eq_ignore_ascii_case(name))
-            else {
+            let Some(write_log) = write_logs.find(|write_log| write_log.table == name) else {
                 continue;
             };
             write_log.is_written |= *role == Role::Written;
@@ -188,7 +185,7 @@ impl Ledger {
             .filter(|suffix| self.write_logs.iter().all(|write_log| write_log.suffix != *suffix));
         let write_log = WriteLog {
             suffix: free.next().unwrap_or_default(),
-            table: name,
+            table: name.into(),
             is_written: false,
             read: None,
             is_only_looked_up,
@@ -201,7 +198,7 @@ impl Ledger {
     }
 
     /// Removes the write logs of looked-up tables that the application has rebuilt, and returns their names.
-    pub fn forget_broken_lookups(&mut self, conn: &Connection) -> Result<Vec<String>, DbError> {
+    pub fn forget_broken_lookups(&mut self, conn: &Connection) -> Result<Vec<SqlName>, DbError> {
         let mut broken = Vec::new();
         for write_log in self.write_logs.iter().filter(|write_log| write_log.is_only_looked_up) {
             if !write_log.is_intact(conn)? {
@@ -234,7 +231,7 @@ impl Ledger {
     /// Records that the file reads the columns in `reads` from now on.
     pub fn note_reads(&mut self, reads: &Reads) {
         for write_log in &mut self.write_logs {
-            if let Some(columns) = reads.get(&write_log.table) {
+            if let Some(columns) = reads.get(write_log.table.as_str()) {
                 write_log
                     .read
                     .get_or_insert_default()

@@ -76,7 +76,9 @@ impl Shape {
     /// Whether an entry of this shape, and then one of `next`, may be the halves of a `REPLACE`. Those are undone together,
     /// so that the application never misses the row. This guess only places the ends of blocks and batches.
     pub fn is_replaced_by(&self, next: &Self) -> bool {
-        self.verb == Verb::Delete && next.verb != Verb::Delete && self.table == next.table
+        self.verb == Verb::Delete
+            && next.verb != Verb::Delete
+            && self.table.as_str() == next.table.as_str()
     }
 
     pub fn has_column(&self, name: &str) -> bool {
@@ -92,20 +94,22 @@ impl Shape {
 
     /// Whether its fingerprints cover the present key of `table`.
     pub fn has_key_of(&self, table: &Table) -> bool {
-        table.key.iter().all(|key| self.guards.contains(&key.name) || self.has_column(&key.name))
+        table.key.iter().all(|key| {
+            self.guards.iter().any(|name| name == key.name.as_str()) || self.has_column(&key.name)
+        })
     }
 
     /// The values of some columns among the encoded `old` values, if the shape has them all.
-    pub fn old_values<'n>(
+    pub fn old_values(
         &self,
         old: &[u8],
-        names: impl Iterator<Item = &'n String>,
+        names: impl Iterator<Item = impl AsRef<str>>,
     ) -> Option<Position> {
-        let value = |name: &String| {
+        let value = |name: &str| {
             values(old)
                 .nth(self.columns.iter().position(|column| column.eq_ignore_ascii_case(name))?)
         };
-        names.map(|name| value(name).map(Datum::from)).collect::<Option<_>>().map(Position)
+        names.map(|name| value(name.as_ref()).map(Datum::from)).collect::<Option<_>>().map(Position)
     }
 }
 
@@ -240,7 +244,7 @@ impl Tables {
         let known = self.defaults.iter().position(|one| one.0 == table.name && one.1 == columns);
         let at = known.unwrap_or_else(|| {
             self.defaults.push((
-                table.name.clone(),
+                table.name.to_string(),
                 columns.to_vec(),
                 Defaults::of(table, columns),
             ));
@@ -261,7 +265,7 @@ impl Tables {
         self.get(conn, &shape.table)?;
         Ok(self
             .tables
-            .get(&shape.table)
+            .get(shape.table.as_str())
             .cloned()
             .flatten()
             .filter(|table| shape.columns.iter().chain(&shape.guards).all(|name| has(table, name))))

@@ -138,7 +138,7 @@ impl Capture {
         for (name, writes) in writes.iter().filter(|(name, _)| !name.starts_with("sqlite_")) {
             let Some(table) = capture.tables.get(conn, name)?.cloned() else { continue };
             let stored = table.stored_columns();
-            let stored: Vec<String> = stored.map(|column| column.name.clone()).collect();
+            let stored: Vec<String> = stored.map(|column| column.name.to_string()).collect();
             let mut add = |event: String, call: String| {
                 triggers.push((event, table.sql(), format!("SELECT {call};")));
             };
@@ -271,9 +271,7 @@ impl Capture {
                 }
             }
             // A row that `UPDATE OR REPLACE` writes has a former self, so it succeeds no other row.
-            if shape.verb == Verb::Insert
-                && self.colliding.iter().any(|name| name.eq_ignore_ascii_case(&shape.table))
-            {
+            if shape.verb == Verb::Insert && self.colliding.iter().any(|name| name == shape.table) {
                 event.replaced = std::mem::take(&mut replaced);
             }
             settled.push(event);

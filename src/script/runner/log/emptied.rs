@@ -152,10 +152,9 @@ impl Block {
         table: &Table,
         shape: &Shape,
     ) -> Result<Vec<String>, DbError> {
-        let updates = self
-            .shapes
-            .iter()
-            .filter(|other| other.table == shape.table && other.verb == Verb::Update);
+        let updates = self.shapes.iter().filter(|other| {
+            other.table.as_str() == shape.table.as_str() && other.verb == Verb::Update
+        });
         let mut excluded: Vec<String> =
             updates.flat_map(|other| &other.columns).chain(&shape.guards).cloned().collect();
         for trigger in application_triggers(conn)? {
@@ -164,7 +163,7 @@ impl Block {
             let sets = trigger.writes_to(&table.name).flat_map(ParsedSql::assignments);
             excluded.extend(sets.flat_map(|set| set.columns));
         }
-        let names = table.stored_columns().map(|column| column.name.clone());
+        let names = table.stored_columns().map(|column| column.name.to_string());
         Ok(names
             .filter(|name| !excluded.iter().any(|other| other.eq_ignore_ascii_case(name)))
             .collect())

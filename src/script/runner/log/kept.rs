@@ -153,7 +153,7 @@ impl Block {
     fn drop_column(&mut self, table: &str, column: &str) {
         let mut dropped = vec![None; self.shapes.len()];
         for (shape, dropped) in self.shapes.iter_mut().zip(&mut dropped) {
-            if shape.verb == Verb::Delete && shape.table.eq_ignore_ascii_case(table) {
+            if shape.verb == Verb::Delete && shape.table == table {
                 *dropped = shape.columns.iter().position(|name| name.eq_ignore_ascii_case(column));
                 shape.columns.retain(|name| !name.eq_ignore_ascii_case(column));
             }

@@ -135,7 +135,7 @@ impl Ledger {
         let mut columns = Vec::new();
         for Statement { text, .. } in writes {
             let set = text.assignments().into_iter().flat_map(|set| set.columns);
-            columns.extend(set.map(|column| (text.clauses().table.clone(), column)));
+            columns.extend(set.map(|column| (text.clauses().table.to_string(), column)));
         }
         columns.sort_unstable();
         columns.dedup();

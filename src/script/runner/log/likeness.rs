@@ -23,6 +23,7 @@ use crate::migration::script::ParsedSql;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way::Way;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "look for rows with a reused key";
 
@@ -171,7 +172,7 @@ impl Compared {
             .filter(|(_, name)| table.column(name).is_some() && !later.has(&table.name, name))
             .unzip();
         Self {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             described: likeness.others.clone(),
             query: RowQuery::new(table, &names),
             names,
@@ -208,7 +209,8 @@ impl Recogniser {
         let Some([kind, hashes @ ..]) = likeness.description(block, entry) else {
             return Ok(None);
         };
-        self.compared.take_if(|last| last.table != table.name || last.described != likeness.others);
+        self.compared
+            .take_if(|last| last.table != table.name.as_str() || last.described != likeness.others);
         let Compared { names: others, positions, query, .. } =
             &*self.compared.get_or_insert_with(|| Compared::new(table, likeness, &self.later));
         let row = query.read(conn, key).doing(WHAT)?.unwrap_or_default();
@@ -280,7 +282,8 @@ fn read_cells(
     see: &mut dyn FnMut(usize, &[u8]),
 ) -> Result<(), DbError> {
     let columns = columns.to_vec();
-    let shape = Shape { table: String::new(), verb: Verb::Update, columns, guards: Vec::new() };
+    let shape =
+        Shape { table: SqlName::default(), verb: Verb::Update, columns, guards: Vec::new() };
     read_rows(conn, table, &shape, keys, see).doing(WHAT)
 }
 

@@ -48,9 +48,8 @@ impl Ledger {
             let mut is_reader = other.undo.way_back.is_some();
             for shape in other.written_shapes(conn)? {
                 // A later file may have renamed a table that is missing.
-                is_reader = is_reader
-                    || shape.table.eq_ignore_ascii_case(table)
-                    || !db::has_table(conn, &shape.table)?;
+                is_reader =
+                    is_reader || shape.table == table || !db::has_table(conn, &shape.table)?;
             }
             readers.extend(is_reader.then_some(other));
         }

@@ -21,6 +21,7 @@ use crate::runner::reading::Reading;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::MissingParents;
 use crate::statement::ledger::note::Note;
+use crate::text::name::SqlName;
 
 /// The most missing parents of one foreign key that are stored. With more, a rollback only warns of
 /// orphans.
@@ -144,7 +145,7 @@ pub(crate) fn list_keys_to_search(
         let keys = written.into_iter().map(|table| ForeignKey::of_child(conn, Some(table)));
         keys.collect::<Result<Vec<_>, _>>()?.concat()
     };
-    let needs_search = |table: &String| {
+    let needs_search = |table: &SqlName| {
         let own = keys.iter().filter(|key| key.child == *table);
         let mut columns: Vec<String> = own.flat_map(ForeignKey::child_columns).collect();
         let mut name = table.clone();
@@ -158,7 +159,7 @@ pub(crate) fn list_keys_to_search(
                 }
                 rename.apply_to_table(&mut name);
             }
-            for (_, writes) in step.writes().filter(|(written, _)| **written == name) {
+            for (_, writes) in step.writes().filter(|(written, _)| **written == name.as_str()) {
                 let sets = columns.iter().any(|column| writes.updates.contains(column));
                 let removes =
                     sets || writes.deletes || writes.inserts && step.sql.has_any("replace");
@@ -170,7 +171,7 @@ pub(crate) fn list_keys_to_search(
                 is_restored |= removes;
             }
         }
-        is_restored && !ledger.undo.missing_parents.contains_key(table)
+        is_restored && !ledger.undo.missing_parents.contains_key(table.as_str())
     };
     Ok(keys.iter().filter(|key| needs_search(&key.child)).cloned().collect())
 }
@@ -202,7 +203,7 @@ pub(crate) fn find_missing_parents(
                 _ => continue 'tables,
             }
         }
-        found.insert(keys[0].child.clone(), missing);
+        found.insert(keys[0].child.to_string(), missing);
     }
     Ok(found)
 }
@@ -211,15 +212,15 @@ impl Block {
     /// Whether an old value may refer to a row that does not exist, and that the same statement cannot have removed.
     pub fn may_have_orphan(&self, conn: &Connection, keys: &[ForeignKey]) -> Result<bool, DbError> {
         for (number, shape) in self.shapes.iter().enumerate() {
-            for key in keys.iter().filter(|key| key.child == shape.table) {
+            for key in keys.iter().filter(|key| key.child.as_str() == shape.table.as_str()) {
                 let children = || key.columns.iter().map(|(child, _)| child);
                 let is_cause = |other: &super::block::Shape| {
-                    other.verb == Verb::Delete && other.table.eq_ignore_ascii_case(&key.parent)
+                    other.verb == Verb::Delete && other.table == key.parent
                 };
                 if !children().any(|name| shape.has_column(name)) {
                     continue;
                 }
-                if key.parent.eq_ignore_ascii_case(&key.child) {
+                if key.parent == key.child {
                     return Ok(true);
                 }
                 if self.shapes.iter().any(is_cause) {

@@ -43,8 +43,8 @@ impl Ledger {
 
     /// Whether the file has created a table of this name.
     pub fn has_created(&self, conn: &Connection, table: &str) -> Result<bool, DbError> {
-        let drops = |(_, inverse): &(i64, Inverse)| matches!(inverse, Inverse::Drop { name, .. } if name.eq_ignore_ascii_case(table));
-        Ok(self.undo.created.iter().any(|one| one.table.eq_ignore_ascii_case(table))
+        let drops = |(_, inverse): &(i64, Inverse)| matches!(inverse, Inverse::Drop { name, .. } if name == table);
+        Ok(self.undo.created.iter().any(|one| one.table == table)
             || Inverse::all(conn, self)?.iter().any(drops))
     }
 
@@ -56,8 +56,7 @@ impl Ledger {
         for table in list_keyless(conn, younger.iter().map(String::as_str))? {
             if self.was_rebuilt(conn, &table)? {
                 is_due = true;
-                if self.written_shapes(conn)?.iter().any(|it| it.table.eq_ignore_ascii_case(&table))
-                {
+                if self.written_shapes(conn)?.iter().any(|it| it.table == table) {
                     self.note_rebuilt(conn, &table)?;
                 }
             }

@@ -53,7 +53,9 @@ impl Inverse {
                 Some(Self::Execute([definitions(&kind, &name)?, statistics].concat()))
             }
             Ddl::Drop { .. } | Ddl::DropColumn { .. } => None,
-            Ddl::AddColumn { table, column } => Some(Self::DropColumn { table, column }),
+            Ddl::AddColumn { table, column } => {
+                Some(Self::DropColumn { table, column: column.into() })
+            }
             Ddl::RenameTable { from, to } => Some(Self::Execute(vec![format!(
                 "ALTER TABLE {} RENAME TO {}",
                 ident(&to),
@@ -64,7 +66,7 @@ impl Inverse {
                 ident(&table),
                 ident(&to),
                 // Replicas know a column by its exact spelling, which the statement need not use.
-                ident(&db::spelled_column(conn, &table, &from)?.unwrap_or(from))
+                ident(&db::spelled_column(conn, &table, &from)?.unwrap_or(from.into()))
             )])),
             Ddl::Alter { table } => Some(Self::Impossible(format!(
                 "the changed constraints of table {} stay",

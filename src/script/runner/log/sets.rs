@@ -17,6 +17,7 @@ use crate::job::error::RunError;
 use crate::job::lasting::{LASTING, LIFE, RESTORED, SetNames, WATCH, set_views};
 use crate::migration::script::{Ddl, ParsedSql};
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// The names of the triggers that a table of objects has while old writes are refused.
 const EPOCH_GUARDS: &str = "_dotfill_[0-9]*_epoch_key";
@@ -28,7 +29,7 @@ pub(crate) fn read_set_endings(conn: &Connection, objects: &str) -> Result<Vec<S
 
 /// The tables with the lives of objects whose sets can be restored, each with the name of the objects' table.
 #[derive(Debug)]
-pub(crate) struct RestorableSets(Vec<(String, String)>);
+pub(crate) struct RestorableSets(Vec<(SqlName, SqlName)>);
 
 impl RestorableSets {
     pub fn read(conn: &Connection) -> Result<Self, DbError> {
@@ -51,8 +52,7 @@ impl RestorableSets {
         objects: &Table,
         key: impl Fn() -> Option<Position>,
     ) -> Result<(), DbError> {
-        for (_, lives) in self.0.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&objects.name))
-        {
+        for (_, lives) in self.0.iter().filter(|(name, _)| name == objects.name) {
             let sql =
                 format!("UPDATE {lives} SET {RESTORED} = {LIFE} WHERE {}", objects.key_match_sql());
             if let Some(Position(key)) = key() {
@@ -114,10 +114,10 @@ pub(crate) fn find_ended_sets<'s>(
     conn: &Connection,
     step: &'s Step,
     file: &[Step],
-) -> Result<Vec<&'s String>, DbError> {
-    let mut tables: Vec<_> = shrunk_tables(step).collect();
+) -> Result<Vec<&'s str>, DbError> {
+    let mut tables: Vec<_> = shrunk_tables(step).map(String::as_str).collect();
     if let Some(batched) = step.batched().filter(|one| one.may_replace()) {
-        let table = &batched.clauses.table;
+        let table = batched.clauses.table.as_str();
         let watchers = Objects::triggers(conn).on_table(table);
         tables
             .extend(watchers.matching(&format!("{LASTING}*_{WATCH}*")).exists()?.then_some(table));
@@ -139,14 +139,13 @@ fn never_reuses_keys(conn: &Connection, table: &str, steps: &[Step]) -> Result<b
         return Ok(false);
     }
     let key = Table::read(conn, table)?.key;
-    let is_key = |name: &String| name == "ROWID" || key.iter().any(|column| column.name == *name);
+    let is_key =
+        |name: &String| name == "ROWID" || key.iter().any(|column| column.name.as_str() == *name);
     let assigns_keys = steps.iter().flat_map(Step::writes).any(|(name, writes)| {
         name.eq_ignore_ascii_case(table) && (writes.inserts || writes.updates.iter().any(is_key))
     });
     let resets_counter = |step: &Step| match step.ddl() {
-        Some(Ddl::Drop { name, .. } | Ddl::RenameTable { from: name, .. }) => {
-            name.eq_ignore_ascii_case(table)
-        }
+        Some(Ddl::Drop { name, .. } | Ddl::RenameTable { from: name, .. }) => name == table,
         _ => step.sql.mentions(&["sqlite_sequence"]),
     };
     Ok(!assigns_keys && !steps.iter().any(resets_counter))

@@ -21,6 +21,7 @@ use crate::migration::script::crsql::{Control, ControlCall};
 use crate::migration::script::{Action, Ddl, Rename};
 use crate::runner::log::schema_undo::{Applied, Inverse};
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// A rough upper bound on what the extension needs for each cell of a table that it goes through.
 const MICROSECONDS_PER_CELL: u64 = 5;
@@ -69,7 +70,7 @@ impl<'s> Unit<'s> {
         let calls = steps.iter().flat_map(|step| step.statement.control_calls());
         let changed = steps.iter().filter_map(|step| step.ddl()?.changed_table());
         let mut tables: Vec<String> =
-            calls.map(|call| call.table).chain(changed.map(str::to_owned)).collect();
+            calls.map(|call| call.table).chain(changed.cloned()).map(String::from).collect();
         tables.sort();
         tables.dedup();
 
@@ -94,7 +95,7 @@ impl<'s> Unit<'s> {
     pub fn is_void(conn: &Connection, call: &ControlCall) -> bool {
         match call.control {
             Control::AsCrr => Table::read(conn, &call.table).is_ok_and(|table| {
-                table.name == call.table && check_triggers(conn, &table).is_ok()
+                table.name.as_str() == call.table.as_str() && check_triggers(conn, &table).is_ok()
             }),
             Control::AsTable => CrTable::exists(conn, &call.table).is_ok_and(|exists| !exists),
             control => control == Control::Finalize,
@@ -109,8 +110,8 @@ impl<'s> Unit<'s> {
 
         let mut names = self.tables.clone();
         for step in self.steps {
-            names.extend(step.reads().into_keys().chain(step.indexed_table()));
-            names.extend(step.batched().map(|batched| batched.clauses.table.clone()));
+            names.extend(step.reads().into_keys().chain(step.indexed_table().map(String::from)));
+            names.extend(step.batched().map(|batched| batched.clauses.table.to_string()));
             if step.statement.uses_crsql_changes() {
                 names.extend(crate::db::crdt::crsqlite::damage::clocked_tables(conn)?);
             }
@@ -188,7 +189,7 @@ impl Stamping {
             control => control == Control::CommitAlter,
         };
         let named = calls.into_iter().filter(stamps).map(|call| call.table);
-        let all = named.chain(implied.map(str::to_owned));
+        let all = named.chain(implied.cloned()).map(String::from);
         let stamped = all.filter(|_| !self.keeps_clock_rows).collect();
         self.tables.follow(&step.statement);
         stamped
@@ -241,7 +242,8 @@ pub(crate) fn warn_of_stale_connections<'d>(
     job: &Job<'_>,
     changes: impl Iterator<Item = &'d Ddl>,
 ) -> Result<(), DbError> {
-    let tables: BTreeSet<&str> = changes.filter_map(Ddl::changed_table).collect();
+    let tables: BTreeSet<&str> =
+        changes.filter_map(Ddl::changed_table).map(SqlName::as_str).collect();
     for table in tables {
         if CrTable::exists(job.conn(), table)? && job.pace.has_company() {
             job.monitor.warn(&former::describe_stale_connections(table));
@@ -304,7 +306,7 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
 /// The change of a column that `inverse` makes, if it removes a name.
 pub(crate) fn removal(inverse: &Inverse) -> Option<Ddl> {
     if let Inverse::DropColumn { table, column } = inverse {
-        return Some(Ddl::DropColumn { table: table.clone(), column: column.clone() });
+        return Some(Ddl::DropColumn { table: table.clone(), column: column.clone().into() });
     }
     let Rename { table, from, to } = inverse.rename()?;
     Some(Ddl::RenameColumn { table: table?, from, to })

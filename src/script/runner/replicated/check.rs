@@ -19,6 +19,7 @@ use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
+use crate::text::name::SqlName;
 use crate::warning::{self, Concern};
 
 /// What a key and a value are taken to need where no sample has measured them.
@@ -101,7 +102,10 @@ struct Checker<'c> {
 impl Checker<'_> {
     fn check(&mut self, step: &Step) -> Result<(), Refusal> {
         let altered = self.tables.altered_without_call(step);
-        for table in step.written_tables().chain(step.ddl().and_then(Ddl::changed_table)) {
+        for table in step
+            .written_tables()
+            .chain(step.ddl().and_then(Ddl::changed_table).map(SqlName::as_str))
+        {
             self.check_is_intact(table)?;
         }
 
@@ -115,7 +119,7 @@ impl Checker<'_> {
             corrosion::check(self.conn, &self.tables, step, self.options)?;
         }
         if altered.is_some() || step.statement.needs_crsqlite() {
-            self.check_has_extension(altered)?;
+            self.check_has_extension(altered.map(SqlName::as_str))?;
             self.check_calls(step)?;
             self.has_altered |= altered.is_some() || !self.repaired.is_empty();
         }

@@ -51,7 +51,7 @@ pub(super) fn needed_for<'s>(
 fn adds(file: &Migration, name: &str, filled: &str) -> bool {
     statements(file).iter().any(|statement| {
         matches!(&statement.action, Action::Schema(Ddl::AddColumn { table, column, .. })
-            if table.eq_ignore_ascii_case(name) && column.eq_ignore_ascii_case(filled))
+            if table == name && column == filled)
     })
 }
 

@@ -47,7 +47,7 @@ pub(super) fn check(
     let Some(ddl) = step.schema_change().filter(|_| step.is_effective) else { return Ok(()) };
 
     let mut names: Vec<_> = step.given_name().into_iter().chain(step.indexed_table()).collect();
-    names.extend(ddl.changed_table().map(str::to_owned));
+    names.extend(ddl.changed_table().cloned());
     match &ddl {
         Ddl::Create { kind, .. } if kind == "trigger" => names.extend(step.sql.owning_table()),
         Ddl::Drop { kind, name } => {

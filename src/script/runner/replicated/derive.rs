@@ -328,7 +328,7 @@ fn index_change(name: &str, statement: &Statement) -> Result<TranslatedChange, R
     let mut keys = vec![
         ("kind", "index".into()),
         ("name", name.into()),
-        ("table", index.table.into()),
+        ("table", index.table.as_str().into()),
         ("expressions", terms.into()),
         ("unique", index.is_unique.into()),
     ];

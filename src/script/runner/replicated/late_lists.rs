@@ -65,7 +65,11 @@ fn list_former(conn: &Connection) -> Result<Vec<FormerList>, DbError> {
         for Dependency { table, column } in change.reads {
             if spelled_column(conn, &table, &column)?.is_some() {
                 let is_child_table = !table.eq_ignore_ascii_case(&change.table);
-                lists.push(FormerList { table, column, is_child_table });
+                lists.push(FormerList {
+                    table: table.into(),
+                    column: column.into(),
+                    is_child_table,
+                });
             }
         }
     }
@@ -75,9 +79,7 @@ fn list_former(conn: &Connection) -> Result<Vec<FormerList>, DbError> {
 fn drops(ddl: &Ddl, list: &FormerList) -> bool {
     match ddl {
         Ddl::DropColumn { table, column } => list.is(table, column),
-        Ddl::Drop { kind, name } => {
-            list.is_child_table && kind == "table" && name.eq_ignore_ascii_case(&list.table)
-        }
+        Ddl::Drop { kind, name } => list.is_child_table && kind == "table" && name == list.table,
         _ => false,
     }
 }

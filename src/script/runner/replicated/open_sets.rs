@@ -37,7 +37,7 @@ impl Needed {
             let new_form = SetRow::read(conn, change.n)?.map(|set| [set.adds, set.removes]);
             for name in new_form.iter().flatten().chain([&change.table]) {
                 let Ok(table) = Table::read(conn, name) else { continue };
-                let keys: Vec<String> = table.key.into_iter().map(|key| key.name).collect();
+                let keys: Vec<String> = table.key.into_iter().map(|key| key.name.into()).collect();
                 columns.extend(Dependency::on(name, &keys));
             }
             // The application may have removed one. The set has nothing more to lose then.

@@ -60,7 +60,7 @@ fn is_independent(
     updated: &Columns,
 ) -> bool {
     let (value, clauses) = (ParsedSql::new(&set.value), step.sql.clauses());
-    let alias = ident(clauses.alias.as_ref().unwrap_or(&clauses.table));
+    let alias = ident(clauses.alias.as_deref().unwrap_or(&clauses.table));
     let query =
         format!("SELECT ({0}\n) IS ({0}\n) FROM {1} AS {alias}", set.value, ident(&clauses.table));
     !value.has_subquery()
@@ -74,17 +74,17 @@ fn deletes_archived(step: &Step, insert: &Step, select: &str) -> bool {
     let (Body::Delete(filter), Some(taken)) = (&clauses.body, Select::parse_first(select)) else {
         return false;
     };
-    let source = taken.sources.first().filter(|one| one.name.eq_ignore_ascii_case(&clauses.table));
+    let source = taken.sources.first().filter(|one| one.name == clauses.table);
     let Some(source) = source.filter(|_| filter.order.is_empty()) else { return false };
     let Some(condition) = &filter.condition else { return true };
 
     let archived = Membership::parse(condition).filter(Membership::is_plain);
     let selects_archive = archived.and_then(|it| Select::parse(&it.query)).is_some_and(|query| {
         let archive = query.filtered_source().filter(|_| query.conditions.is_empty());
-        archive.is_some_and(|one| one.name.eq_ignore_ascii_case(&insert.sql.clauses().table))
+        archive.is_some_and(|one| one.name == insert.sql.clauses().table)
             && query.outputs().iter().all(|one| !one.name.is_empty() && !one.has_alias)
     });
-    let alias = clauses.alias.as_ref().unwrap_or(&clauses.table);
+    let alias = clauses.alias.as_deref().unwrap_or(&clauses.table);
     selects_archive
         || !ParsedSql::new(select).has_clause("union")
             && normalize(condition, alias)

@@ -27,6 +27,7 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Statement};
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
+use crate::text::name::SqlName;
 use crate::warning::Concern;
 
 /// A name that a file takes away.
@@ -49,7 +50,7 @@ impl<'r> Removal<'r> {
         };
         Some(Self {
             table: ddl.removes_from()?,
-            column: column.map(String::as_str),
+            column: column.map(SqlName::as_str),
             drops_column: matches!(ddl, Ddl::DropColumn { .. }),
             renamed_to: if let Ddl::RenameColumn { to, .. } = ddl { Some(to) } else { None },
         })
@@ -78,8 +79,7 @@ fn emptied_source<'c>(
     }
     let clauses = statement.text.clauses();
     let Body::Update { sets, filter, .. } = &clauses.body else { return Ok(None) };
-    if !change.table.eq_ignore_ascii_case(&clauses.table) || !CrTable::exists(conn, &change.table)?
-    {
+    if change.table != clauses.table || !CrTable::exists(conn, &change.table)? {
         return Ok(None);
     }
 

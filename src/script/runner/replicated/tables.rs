@@ -9,6 +9,7 @@ use crate::db::DbError;
 use crate::db::crdt::crsqlite::damage::clocked_tables;
 use crate::migration::script::Statement;
 use crate::migration::script::crsql::Control;
+use crate::text::name::SqlName;
 
 /// The replicated tables, by their names in lower case.
 #[derive(Debug, Default)]
@@ -48,7 +49,7 @@ impl ReplicatedTables {
     }
 
     /// The replicated table that `step` alters or drops without `crsql_begin_alter`.
-    pub fn altered_without_call<'s>(&self, step: &'s Step) -> Option<&'s str> {
+    pub fn altered_without_call<'s>(&self, step: &'s Step) -> Option<&'s SqlName> {
         step.ddl()?.changed_table().filter(|table| self.is_recording(table))
     }
 

@@ -15,6 +15,7 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::crsql::Control;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "try the file with cr-sqlite";
 
@@ -104,7 +105,7 @@ fn try_step(scratch: &Connection, tables: &ReplicatedTables, step: &Step) -> Res
     let mut calls = step.statement.control_calls();
     calls.retain(|call| matches!(call.control, Control::AsCrr | Control::CommitAlter));
     let named = calls.iter().map(|call| call.table.as_str());
-    for table in named.chain(tables.altered_without_call(step)) {
+    for table in named.chain(tables.altered_without_call(step).map(SqlName::as_str)) {
         let Some([_, name, _]) = db::relation(scratch, table)? else {
             return Err(Refusal(format!("no such table: {table}; correct the statement")));
         };

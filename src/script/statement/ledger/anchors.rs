@@ -80,9 +80,9 @@ impl Ledger {
         let (known, mut names) = (self.anchors(conn).all()?, Vec::new());
         let mut free = (0..=known.len() + tables.len())
             .map(|at| format!("{}{at}", self.anchor_prefix()))
-            .filter(|name| known.iter().all(|one| one.name != *name));
+            .filter(|name| known.iter().all(|one| one.name.as_str() != *name));
         for table in tables {
-            if !known.iter().any(|one| one.table.eq_ignore_ascii_case(table)) {
+            if !known.iter().any(|one| one.table == table) {
                 let name = free.next().expect("there are more names than anchors");
                 // On the table itself, the statement would read all rows.
                 conn.execute_batch(&declare_empty(&name, HOST, None)).doing(WHAT)?;
@@ -127,7 +127,7 @@ pub(crate) fn list_keyless<'n>(
     for name in names.into_iter().map(str::to_ascii_lowercase).collect::<BTreeSet<_>>() {
         match Table::read_to_index(conn, &name) {
             Ok(table) if table.is_keyless() && !name.starts_with("sqlite_") => {
-                keyless.push(table.name);
+                keyless.push(table.name.into());
             }
             Ok(_) | Err(DbError::Unusable { .. }) => {}
             Err(error) => return Err(error),

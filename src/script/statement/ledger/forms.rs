@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::analyse::Verb;
 use crate::job::monitor::Bottleneck;
+use crate::text::name::SqlName;
 
 /// A table whose writes are recorded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WriteLog {
     /// `<n>_<w>`, in the names of its tables and triggers.
     pub suffix: String,
-    pub table: String,
+    pub table: SqlName,
     /// Whether the file writes the table.
     pub is_written: bool,
     /// The columns that statements have read of all its rows, as their labels; `None` if none has read it.
@@ -45,14 +46,22 @@ pub(crate) struct OwnFill {
 }
 
 /// One kind of entry: what was done to which columns of a table.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub(crate) struct Shape {
-    pub table: String,
+    pub table: SqlName,
     pub verb: Verb,
     /// The columns whose old values are kept.
     pub columns: Vec<String>,
     /// Further columns that the fingerprint covers.
     pub guards: Vec<String>,
+}
+
+/// Compares the spelling of the table, because maps of rows are keyed by it.
+impl PartialEq for Shape {
+    fn eq(&self, other: &Self) -> bool {
+        (self.table.as_str(), self.verb, &self.columns, &self.guards)
+            == (other.table.as_str(), other.verb, &other.columns, &other.guards)
+    }
 }
 
 /// What undoes one statement.
@@ -62,11 +71,11 @@ pub(crate) enum Inverse {
     /// Drops an index, a view or a trigger; a table only if it is empty.
     Drop {
         kind: String,
-        name: String,
+        name: SqlName,
     },
     /// Drops a column in which every row has the default.
     DropColumn {
-        table: String,
+        table: SqlName,
         column: String,
     },
     Execute(Vec<String>),

@@ -16,6 +16,7 @@ use crate::db::effects::TableWrites;
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, items, spelling, tokens};
 use crate::db::{Affinity, DbError};
+use crate::text::name::SqlName;
 
 /// Functions that never turn a number into text.
 const EXACT: &str = "coalesce if ifnull iif likelihood likely max min nullif typeof unlikely zeroblob \
@@ -31,10 +32,10 @@ const OF_TEXT: &str = "concat concat_ws glob hex instr json json_array json_obje
 /// What a migration does to the indexes of one table.
 #[derive(Clone, Debug, Default)]
 pub struct Written {
-    pub table: String,
+    pub table: SqlName,
     pub rows: TableWrites,
     /// The index that it builds.
-    pub index: Option<String>,
+    pub index: Option<SqlName>,
 }
 
 /// What a result depends on that is not the same in every `SQLite`, with its description.
@@ -71,8 +72,7 @@ pub fn differing(
         let create = tokens(&index.sql);
         let (mut terms, filter) = items(&create);
         terms.extend(filter.split(|(word, _)| is_in("where and or", word)));
-        let is_built =
-            written.index.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&index.name));
+        let is_built = written.index.as_ref().is_some_and(|name| name == index.name);
         let cause = table.find_cause(&terms, filter, &written.rows, is_built)?;
         found.extend(cause.map(|cause| (index.title(), cause)));
     }

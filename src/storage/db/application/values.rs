@@ -443,7 +443,7 @@ pub fn read_blob_tests(
     {
         for name in operands.into_iter().filter_map(find_passed_names).flatten() {
             let column = table.columns.iter().find(|column| as_token(&column.name) == name);
-            tests.extend(column.map(|column| (column.name.clone(), test.clone())));
+            tests.extend(column.map(|column| (column.name.to_string(), test.clone())));
         }
     }
     Ok((!tests.is_empty()).then_some((table, tests)))

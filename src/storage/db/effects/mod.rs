@@ -13,6 +13,7 @@ use rusqlite::config::DbConfig;
 
 use super::authorizer::{Access, Action, list_accesses};
 use super::{DbError, Doing, Sql, absent, fire_triggers};
+use crate::text::name::SqlName;
 use crate::text::parsed::ParsedSql;
 use crate::text::trigger::CreateTrigger;
 
@@ -95,8 +96,8 @@ impl Effects {
 /// A trigger as the schema stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trigger {
-    pub name: String,
-    pub table: String,
+    pub name: SqlName,
+    pub table: SqlName,
     pub sql: String,
 }
 

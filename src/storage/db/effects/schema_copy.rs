@@ -15,6 +15,7 @@ use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::tokens;
 use crate::db::{DbError, Doing, Sql, absent};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "try the change on a copy of the schema";
 
@@ -22,8 +23,8 @@ const WHAT: &str = "try the change on a copy of the schema";
 #[derive(Clone, Debug)]
 struct SchemaRow {
     kind: String,
-    name: String,
-    table: String,
+    name: SqlName,
+    table: SqlName,
     sql: String,
     /// `sql` in lower case.
     text: String,
@@ -66,7 +67,7 @@ impl SchemaCopy {
             let created = absent::imitate(&copy, &object.sql);
             // Other objects may fail to be created, as a virtual table does if it needs a module of the application.
             // Whatever uses such an object then fails before the change too, and is not judged.
-            if object.name == table {
+            if object.name.as_str() == table {
                 created.doing(WHAT)?;
             }
         }
@@ -87,10 +88,8 @@ impl SchemaCopy {
     /// `ddl`, which adds columns to the table.
     pub fn broken_by(mut self, ddl: &str) -> Result<Vec<String>, DbError> {
         let code = std::mem::take(&mut self.code);
-        let is_view = |name: &str| {
-            code.iter()
-                .any(|object| object.kind == "view" && object.name.eq_ignore_ascii_case(name))
-        };
+        let is_view =
+            |name: &str| code.iter().any(|object| object.kind == "view" && object.name == name);
         // `INSTEAD OF` triggers stay installed, because other triggers may write to their views.
         let is_instead_of = |object: &SchemaRow| object.kind == "trigger" && is_view(&object.table);
         for trigger in code.iter().filter(|object| is_instead_of(object)) {

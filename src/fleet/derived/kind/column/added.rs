@@ -15,11 +15,11 @@ pub(crate) fn add_planned(
     for (number, change) in migration.changes.iter().enumerate() {
         let Change::Column(column) = change else { continue };
         let is_new = table.column(&column.column).is_none();
-        if number == index || !is_new || !column.table.eq_ignore_ascii_case(&table.name) {
+        if number == index || !is_new || column.table != table.name {
             continue;
         }
         table.columns.push(Column {
-            name: column.column.clone(),
+            name: column.column.clone().into(),
             type_name: column.type_name.clone(),
             not_null: false,
             default: None,

@@ -35,7 +35,8 @@ impl Target {
         };
         let table = &self.table;
         let cells = || table.stored_columns().filter(|column| column.key_position == 0);
-        let sources = || cells().filter(|column| self.sources.contains(&column.name));
+        let sources =
+            || cells().filter(|column| self.sources.iter().any(|name| name == column.name));
         let first = cells().next().filter(|_| found == Found::InFill);
 
         let clocks = format!("FROM {} WHERE key = {}", cr.clock, cr.key_of_row(table));

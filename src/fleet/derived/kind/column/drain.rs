@@ -260,7 +260,7 @@ impl Drain for Cells<'_> {
         if !self.target.skip_errors || self.then == Then::Leave {
             let key = Position(noted.into_iter().next().map_or_default(|(key, _)| key));
             let table = self.target.table.name.clone();
-            return Err(RunError::Row { table, key: key.to_string(), message });
+            return Err(RunError::Row { table: table.into(), key: key.to_string(), message });
         }
         let drained = self.drain_in(conn, 1, Then::Leave)?;
         noted.iter().try_for_each(|(key, _)| on_key(conn, &self.sql.add_refused, key))?;

@@ -57,7 +57,7 @@ impl Target {
             return Ok(None);
         }
         let columns = std::slice::from_ref(&self.column);
-        let key = self.table.key.iter().filter(|_| compares_key).map(|key| key.name.clone());
+        let key = self.table.key.iter().filter(|_| compares_key).map(|key| key.name.to_string());
         let key: Vec<String> = key.collect();
         let tree = job.find_editable_tree(&self.table, &|conn| {
             Tree::try_for_update(conn, &self.table.name, columns, &key)

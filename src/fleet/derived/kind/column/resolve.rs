@@ -57,7 +57,7 @@ pub fn resolve_column(
     }
     let target = Target {
         n: 0,
-        column: table.column(&change.column).map_or(&change.column, |c| &c.name).clone(),
+        column: table.column(&change.column).map_or(&*change.column, |c| &c.name).to_owned(),
         type_name: change.type_name.clone(),
         value: "NULL".to_owned(),
         filter: None,

@@ -81,7 +81,7 @@ pub(crate) fn user_triggers(
     };
     // SQLite does not name the trigger that fails to compile, but it names the missing object.
     let missing = error.rsplit([' ', '.']).next().unwrap_or_default();
-    let on_table = || all.iter().filter(|one| one.table.eq_ignore_ascii_case(&table.name));
+    let on_table = || all.iter().filter(|one| one.table == table.name);
     let named = on_table()
         .chain(&all)
         .find(|one| error.starts_with("no such") && one.sql.contains(missing));
@@ -90,8 +90,8 @@ pub(crate) fn user_triggers(
         None if on_table().next().is_some() => on_table().collect(),
         None => all.iter().collect(),
     };
-    let broken = |name: &String| {
-        let trigger = UserTrigger::new(conn, name.clone(), &Writes::new())?;
+    let broken = |name: &str| {
+        let trigger = UserTrigger::new(conn, name.to_owned(), &Writes::new())?;
         Ok(UserTrigger { effect: format!("fails: {error}"), error: Some(error.clone()), ..trigger })
     };
     suspects.into_iter().map(|one| broken(&one.name)).collect()

@@ -308,7 +308,7 @@ pub(crate) fn row_failed(
         error if target.skip_errors && conn.is_autocommit() => error.into(),
         DbError::Sql { source, .. } if is_row_error(&source) => match at.key(conn, &target.table) {
             Ok(key) => RunError::Row {
-                table: target.table.name.clone(),
+                table: target.table.name.to_string(),
                 key: key.to_string(),
                 message: expr::plain(&source),
             },

@@ -212,7 +212,7 @@ impl Case<'_> {
                 "table {} has no column {}; it has {}",
                 table.sql(),
                 ident(missing),
-                list(table.columns.iter().map(|column| column.name.clone()))
+                list(table.columns.iter().map(|column| column.name.to_string()))
             ),
             "correct the name, or add the column with a [[change]]",
         ))

@@ -28,7 +28,7 @@ impl SetTarget {
     /// The error that names an object with a malformed element.
     pub(crate) fn malformed(&self, key: &[Datum], flaw: Flaw) -> RunError {
         RunError::Malformed {
-            table: self.table.name.clone(),
+            table: self.table.name.to_string(),
             key: Position(key.to_vec()).to_string(),
             source_name: self.name().to_owned(),
             reason: flaw.reason(),

@@ -81,7 +81,7 @@ fn as_named(change: &OrSetChange, objects: &Table) -> OldForm {
     match change.source.clone() {
         SetSource::Column { column, format } => OldForm::Column { column, format },
         SetSource::Table { table, element, key } => {
-            let own = || objects.key.iter().map(|key| key.name.clone()).collect();
+            let own = || objects.key.iter().map(|key| key.name.to_string()).collect();
             OldForm::Rows { table, element, key: key.unwrap_or_else(own) }
         }
     }
@@ -107,7 +107,7 @@ impl Case<'_> {
                     "use a key whose columns are compared byte by byte (BINARY)",
                 ));
             }
-            if ["element", "dot"].iter().any(|own| key.name.eq_ignore_ascii_case(own)) {
+            if ["element", "dot"].iter().any(|own| key.name == *own) {
                 return Err(self.at.refused(
                     "table",
                     format!(
@@ -137,7 +137,7 @@ impl Case<'_> {
         match &self.change.source {
             SetSource::Column { column, format } => {
                 let Some(found) = table.column(column) else {
-                    let known = list(table.columns.iter().map(|c| c.name.clone()));
+                    let known = list(table.columns.iter().map(|c| c.name.to_string()));
                     return Err(self.at.refused(
                         "source",
                         format!("table {} has no column {}", table.sql(), ident(column)),
@@ -151,8 +151,8 @@ impl Case<'_> {
                         "name the column that holds the old form",
                     ));
                 }
-                let update = table.update_of(std::slice::from_ref(&found.name));
-                Ok((OldForm::Column { column: found.name.clone(), format: *format }, update))
+                let update = table.update_of(&[found.name.to_string()]);
+                Ok((OldForm::Column { column: found.name.to_string(), format: *format }, update))
             }
             SetSource::Table { table: rows, element, key } => {
                 let rows = self.table("source_table", rows)?;
@@ -169,7 +169,7 @@ impl Case<'_> {
         key: Option<&[String]>,
     ) -> Result<(OldForm, String)> {
         let find = |toml_key: &str, name: &str| match rows.column(name) {
-            Some(column) => Ok(column.name.clone()),
+            Some(column) => Ok(column.name.to_string()),
             None => Err(self.at.refused(
                 toml_key,
                 format!("table {} has no column {}", rows.sql(), ident(name)),
@@ -180,7 +180,7 @@ impl Case<'_> {
             )),
         };
         let element = find("element", element)?;
-        let own: Vec<String> = table.key.iter().map(|key| key.name.clone()).collect();
+        let own: Vec<String> = table.key.iter().map(|key| key.name.to_string()).collect();
         let names = key.unwrap_or(&own);
         if names.len() != own.len() {
             return Err(self.at.refused(
@@ -193,7 +193,7 @@ impl Case<'_> {
             names.iter().map(|name| find("source_key", name)).collect::<Result<_, _>>()?;
         self.check_index(rows, &key)?;
         let update = rows.update_of(&[&key, std::slice::from_ref(&element)].concat());
-        Ok((OldForm::Rows { table: rows.name.clone(), element, key }, update))
+        Ok((OldForm::Rows { table: rows.name.to_string(), element, key }, update))
     }
 
     /// Without an index every look at one object's elements reads the whole table.

@@ -51,7 +51,7 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
         }
         let target = &ready.target;
         let index = NewIndex {
-            name: target.name.clone(),
+            name: target.name.clone().into(),
             table: target.table.name.clone(),
             sql: target.create(),
         };

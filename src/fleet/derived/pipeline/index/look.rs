@@ -41,7 +41,7 @@ pub(crate) fn look(job: &mut Job<'_>, target: &IndexTarget, examine: bool) -> Re
 pub(crate) fn problem(target: &IndexTarget, problem: &str) -> RunError {
     RunError::Index {
         index: target.name.clone(),
-        table: target.table.name.clone(),
+        table: target.table.name.to_string(),
         problem: problem.to_owned(),
     }
 }

@@ -244,7 +244,7 @@ pub(crate) fn complete(
         }
     }
     Err(RunError::StillDiffers {
-        table: ready.subject.table().name.clone(),
+        table: ready.subject.table().name.to_string(),
         rows: findings.proof.unverified,
         example: findings.proof.examples.first().map_or_default(ToString::to_string),
         rounds: ROUNDS,

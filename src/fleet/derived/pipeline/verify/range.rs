@@ -243,7 +243,7 @@ impl<'a> Verifier<'a> {
             let may_skip = self.subject.as_column().and_then(Target::skipping).is_some();
             if let (Some(key), false) = (found.examples.first(), may_skip) {
                 return Err(RunError::Unverifiable {
-                    table: table.name.clone(),
+                    table: table.name.to_string(),
                     key: key.to_string(),
                     message: expr::plain(&source),
                 });

@@ -218,7 +218,7 @@ impl Apply<'_, '_> {
         }
         let Some(first) = proof.wrong.first() else { return Ok(()) };
         Err(RunError::StillDiffers {
-            table: self.changes[change].ready.subject.table().name.clone(),
+            table: self.changes[change].ready.subject.table().name.to_string(),
             rows: proof.wrong.len() as u64,
             example: Position(key(&batch.chunk.rows, *first)).to_string(),
             rounds: ROUNDS,

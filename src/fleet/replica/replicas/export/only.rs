@@ -150,7 +150,7 @@ impl Named {
 impl ExportedChange {
     fn is_named(&self, table: &str, column: Option<&str>) -> bool {
         self.ownership.is_some()
-            && table.eq_ignore_ascii_case(&self.subject.table().name)
+            && table == self.subject.table().name
             && column.is_none_or(|column| column.eq_ignore_ascii_case(self.subject.name()))
     }
 }

@@ -17,9 +17,10 @@ use crate::job::error::Result;
 use crate::lineage::index_types::CopyId;
 use crate::lineage::{Operation, Role};
 use crate::runner::Runner;
+use crate::text::name::SqlName;
 
 /// The table from whose counter, if it has one, the new rows of `copy` take ids that no statement reads.
-fn counted_table<'c>(plan: &Plan, copy: &'c CopyPlan) -> Option<&'c String> {
+fn counted_table<'c>(plan: &Plan, copy: &'c CopyPlan) -> Option<&'c SqlName> {
     let sets = |one: &Operation| matches!(&one.role, Role::Rows(rows) if sets_counter(plan, rows));
     let is_free = copy.flow.ids != IdOrigin::Given
         && !copy.flow.is_whole()

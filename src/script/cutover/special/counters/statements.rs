@@ -31,7 +31,7 @@ pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<Stateme
                 continue;
             }
             let replaces = object.source.is_none()
-                && plan.roots_of(copy).iter().any(|root| root.eq_ignore_ascii_case(&copy.name));
+                && plan.roots_of(copy).iter().any(|root| *root == copy.name);
             let verb = step
                 .batched()
                 .map(|batched| batched.verb.as_str())
@@ -72,7 +72,7 @@ fn writers_of<'p>(plan: &'p Plan, copy: &CopyPlan) -> impl Iterator<Item = StepI
 fn is_target(step: &Step, copy: &CopyPlan) -> bool {
     let mut names = copy.former_name.iter().chain([&copy.name]);
     let target = step.batched().map(|batched| &batched.clauses.table);
-    target.is_some_and(|target| names.any(|name| name.eq_ignore_ascii_case(target)))
+    target.is_some_and(|target| names.any(|name| name == target))
 }
 
 /// Whether the statement at `position` writes as many rows as the file leaves in `object`: it updates all of them, or is
@@ -120,6 +120,6 @@ pub(super) fn emptied_table<'p>(plan: &'p Plan, steps: &[Step], step: StepId) ->
     };
     let mut sources = plan.sources.iter().map(|source| &source.table);
     sources
-        .find(|table| table.name == *name)
+        .find(|table| table.name.as_str() == name.as_str())
         .filter(|_| steps[..step.index()].iter().all(only_updates))
 }

@@ -25,6 +25,7 @@ use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::select::{ColumnName, unwrap_parentheses};
 use crate::text::table::CreateVirtualTable;
 use crate::text::tokens::{Span, Tokens};
@@ -94,7 +95,7 @@ fn read_statement(
         Body::Delete(filter) => (filter, &[][..]),
         _ => return Ok(None),
     };
-    let is_target = |name: &String| name.eq_ignore_ascii_case(&clauses.table);
+    let is_target = |name: &SqlName| name == clauses.table;
     let object = plan.objects.position(|one| one.former_name.as_ref().is_some_and(is_target));
     let (tokens, source) = (step.sql.tokens(), object.and_then(|at| plan.objects[at].source));
     let (Some(object), Some(source), Some(condition), Some(end)) =
@@ -177,7 +178,7 @@ fn read_duplicates(
         && tokens.is(6, "(")
         && [0, 7].map(column) == [Some(rowid); 2]
         && tokens.skip(8, ") from") == 10
-        && tokens.name(10).eq_ignore_ascii_case(&shape.table.name)
+        && tokens.name(10) == shape.table.name
         && tokens.skip(11, "group by") == 13
         && tokens.close(3) + 1 == tokens.all().end;
     let writes =
@@ -228,15 +229,15 @@ fn entries_per_row(
         !name.starts_with("_dotfill")
             && terms.iter().map(|(sql, _)| sql).chain(condition).any(|sql| is_written(sql))
     });
-    let is_set = |column: &String| set.iter().any(|name| name.eq_ignore_ascii_case(column));
+    let is_set = |column: &str| set.iter().any(|name| name.eq_ignore_ascii_case(column));
     let has_children = |key: &ForeignKey| {
-        key.parent.eq_ignore_ascii_case(table)
-            && (deletes || key.columns.iter().any(|(_, to)| is_set(to)))
+        key.parent == table && (deletes || key.columns.iter().any(|(_, to)| is_set(to)))
     };
     // Without a conflict clause, the order of the rows decides only whether a unique index fails the statement.
-    let resolves_conflicts = plan.definitions.iter().any(|one| {
-        one.kind == "table" && one.name.eq_ignore_ascii_case(table) && one.sql.has_any("conflict")
-    });
+    let resolves_conflicts = plan
+        .definitions
+        .iter()
+        .any(|one| one.kind == "table" && one.name == table && one.sql.has_any("conflict"));
     let affects_others = step.statement.foreign_keys
         && ForeignKey::all(schema)?.iter().any(has_children)
         || !deletes && resolves_conflicts && indexes.iter().any(|index| index.is_unique)
@@ -245,15 +246,15 @@ fn entries_per_row(
         return Ok(None);
     }
     let mut entries = indexes.len() * if deletes { 1 } else { 2 };
-    let triggers = plan
-        .definitions
-        .iter()
-        .filter(|one| one.kind == "trigger" && one.table.eq_ignore_ascii_case(table));
+    let triggers =
+        plan.definitions.iter().filter(|one| one.kind == "trigger" && one.table == table);
     for trigger in triggers {
         let Some(trigger) = CreateTrigger::parse(&trigger.sql) else { return Ok(None) };
         let fires = match &trigger.event {
             Event::Insert => false,
-            Event::Update(of) => !deletes && (of.is_empty() || of.iter().any(is_set)),
+            Event::Update(of) => {
+                !deletes && (of.is_empty() || of.iter().any(|column| is_set(column)))
+            }
             Event::Delete => deletes,
         };
         if fires && !only_maintains_search(schema, &trigger)? {

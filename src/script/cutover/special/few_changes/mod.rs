@@ -87,7 +87,7 @@ impl Plan {
 
     /// The names before the file of the tables that narrowed and indexed statements write.
     pub(crate) fn narrowed_tables(&self) -> BTreeSet<&str> {
-        let narrowed = self.narrowed.iter().map(|one| &self.sources[one.source].table.name);
-        narrowed.chain(&self.indexed.tables).map(String::as_str).collect()
+        let narrowed = self.narrowed.iter().map(|one| self.sources[one.source].table.name.as_str());
+        narrowed.chain(self.indexed.tables.iter().map(String::as_str)).collect()
     }
 }

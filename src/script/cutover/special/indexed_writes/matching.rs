@@ -48,7 +48,7 @@ pub(crate) fn find(plan: &Plan, input: &PlanInput<'_>, facts: &mut Facts) -> Opt
         statements.push((step, constants(plan, rows, &step.sql)));
         found.steps.insert(operation.step);
         let written = rows.writes.iter().filter_map(|at| plan.objects[*at].former_name.clone());
-        found.tables.extend(written);
+        found.tables.extend(written.map(String::from));
     }
     let scratch = copy_schema(input.schema.unwrap_or(input.live), input.equipment).ok()?;
     found.indexes = add_indexes(&scratch, &statements)?;
@@ -92,7 +92,7 @@ fn add_indexes(
     };
     let constants = statements.iter().flat_map(|(_, constants)| constants);
     let candidates: BTreeMap<_, _> = constants
-        .map(|one| (one.source.table.name.clone(), ident(&one.column.name)))
+        .map(|one| (one.source.table.name.to_string(), ident(&one.column.name)))
         .zip(0_usize..)
         .collect();
     let (mut before, mut kept) = (compile_all()?, BTreeSet::new());

@@ -102,7 +102,7 @@ impl Inheritance {
             (shape.columns[*from].name.clone(), copy.shape.columns[*to].name.clone())
         };
         let kept = (!indexes.is_empty()).then(|| KeptColumns {
-            source: source.table.name.clone(),
+            source: source.table.name.to_string(),
             columns: before.iter().zip(&columns).map(names).collect(),
         });
         let query = |shape: &TableShape, columns: String, rows: String| {

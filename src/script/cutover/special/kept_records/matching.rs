@@ -161,7 +161,7 @@ fn find_table(plan: &Plan, steps: &[Step], name: &str, at: usize) -> Option<Obje
         let mut earlier = plan.operations[..at].iter().rev().filter(defines);
         let given = earlier.find_map(|one| steps[one.step].given_name());
         let own = given.as_ref().or(plan.objects[**table].former_name.as_ref());
-        own.is_some_and(|own| own.eq_ignore_ascii_case(name))
+        own.is_some_and(|own| own == name)
     };
     let mut named = rows.reads.iter().filter(is_named);
     let is_ambiguous = steps.iter().any(|step| !step.hides.is_empty());

@@ -58,8 +58,7 @@ fn query_at(tokens: &Tokens<'_>, at: usize) -> Option<Span> {
 }
 
 fn unchanged_source(plan: &Plan, name: &str) -> Option<SourceId> {
-    let is_named =
-        |one: &Object| one.former_name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name));
+    let is_named = |one: &Object| one.former_name.as_ref().is_some_and(|own| own == name);
     let at = plan.objects.position(is_named)?;
     let (object, mut roles) = (&plan.objects[at], plan.operations.iter().map(|one| &one.role));
     let is_written =

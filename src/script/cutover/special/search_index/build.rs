@@ -179,7 +179,10 @@ fn loaded(copy_table: &CopyTable<'_>, inner: &str) -> String {
 fn assemble(conn: &Connection, copy_table: &CopyTable<'_>, search: &Search) -> Result<(), DbError> {
     let (name, content) = (&copy_table.name, loaded(copy_table, "content"));
     let (sql, plain) = (Some(search.content(&content)), Object::existing(conn, name)?);
-    schema::write(conn, &[Object { name: content.clone(), table: content, sql, ..plain }])?;
+    schema::write(
+        conn,
+        &[Object { name: content.clone().into(), table: content.into(), sql, ..plain }],
+    )?;
     let (create, options) = (search.copy(name), options_of_copy(search, name));
     conn.execute_batch(&format!("{create}; {options} SAVEPOINT flush; RELEASE flush"))
         .doing(WHAT)?;

@@ -34,7 +34,7 @@ pub(crate) const SEGMENTS_BEFORE_MERGE: u32 = 8;
 pub(crate) fn check_refills(job: &Job<'_>, plan: &Plan, differences: &Differences) -> Result<()> {
     differences.each(&mut |difference| {
         let mut refilled = plan.copies.iter().filter(|copy| copy.is_refilled());
-        if !refilled.any(|copy| copy.name.eq_ignore_ascii_case(difference.table)) {
+        if !refilled.any(|copy| copy.name == difference.table) {
             return Ok(());
         }
         job.monitor.warn(&format!(

@@ -34,7 +34,11 @@ impl WatchedIndex {
             let table = plan.root_table(copy);
             let log = logs.iter().find(|log| log.source.table.name == table.name)?;
             let (name, log, rowid) = (copy.name.clone(), log.name.clone(), table.scan.columns());
-            (table.key_kind != KeyKind::WithoutRowid).then_some(Self { name, log, rowid })
+            (table.key_kind != KeyKind::WithoutRowid).then_some(Self {
+                name: name.into(),
+                log,
+                rowid,
+            })
         });
         watched.collect()
     }
@@ -50,7 +54,8 @@ impl WatchedIndex {
             .execute_batch(&db::definition(conn, "table", name)?.unwrap_or_default())
             .doing(WHAT)?;
         let table = Table::read_to_index(&scratch, name)?;
-        let columns: Vec<String> = table.columns.iter().map(|column| column.name.clone()).collect();
+        let columns: Vec<String> =
+            table.columns.iter().map(|column| column.name.to_string()).collect();
         Ok(Some(LoggedTable::of_cells(&table, &columns)))
     }
 

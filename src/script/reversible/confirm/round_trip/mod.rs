@@ -151,7 +151,7 @@ impl<'r> RoundTrip<'r> {
             (&log.table, &log.columns, key.clone())
         };
         let is_pair = all(own_key.iter().zip(key).map(|(own, at)| {
-            let indexed = table.key.iter().find(|key| key.name == columns[*own]);
+            let indexed = table.key.iter().find(|key| key.name.as_str() == columns[*own]);
             let collation = ident(indexed.map_or("BINARY", |key| key.collation.as_str()));
             format!("d.{} = +w.v{at} COLLATE {collation}", ident(&columns[*own]))
         }));

@@ -65,11 +65,12 @@ impl Removal {
     /// The statements that drop the columns.
     pub fn list_statements(&self) -> Vec<(Ddl, String)> {
         let indexes = self.list_indexes().map(|name| {
-            let ddl = Ddl::Drop { kind: "index".to_owned(), name: name.to_owned() };
+            let ddl = Ddl::Drop { kind: "index".to_owned(), name: name.into() };
             (ddl, format!("DROP INDEX {}", ident(name)))
         });
         let columns = self.columns.iter().map(|column| {
-            let ddl = Ddl::DropColumn { table: self.table.name.clone(), column: column.clone() };
+            let ddl =
+                Ddl::DropColumn { table: self.table.name.clone(), column: column.clone().into() };
             (ddl, format!("ALTER TABLE {} DROP COLUMN {}", self.table.sql(), ident(column)))
         });
         indexes.chain(columns).collect()
@@ -148,14 +149,14 @@ impl Search<'_> {
         own: &[Object],
     ) -> Result<Vec<Arc<Summary>>, DbError> {
         let is_own = |inverse: &Inverse| match inverse {
-            Inverse::DropColumn { table: name, .. } => name.eq_ignore_ascii_case(&table.name),
+            Inverse::DropColumn { table: name, .. } => name == table.name,
             _ => inverse
                 .dropped_index()
-                .is_some_and(|name| own.iter().any(|index| index.name.eq_ignore_ascii_case(name))),
+                .is_some_and(|name| own.iter().any(|index| index.name == name)),
         };
-        let is_key = |name: &String| table.key.iter().any(|key| key.name == *name);
+        let is_key = |name: &String| table.key.iter().any(|key| key.name.as_str() == *name);
         let fits = |shape: &Shape| {
-            shape.table.eq_ignore_ascii_case(&table.name)
+            shape.table == table.name
                 && columns.is_none_or(|new| {
                     // The entry of a deleted row has its key among its old values.
                     shape.verb == Verb::Update
@@ -190,7 +191,7 @@ impl Search<'_> {
         }
         let uses = |shape: &Shape| {
             let mut names = shape.columns.iter().chain(&shape.guards);
-            shape.table.eq_ignore_ascii_case(table)
+            shape.table == table
                 && column.is_none_or(|column| names.any(|name| name.eq_ignore_ascii_case(column)))
         };
         let sql = format!(
@@ -222,8 +223,7 @@ impl Search<'_> {
         };
         let is_parent = |key: &ForeignKey| {
             let mut parents = key.columns.iter().map(|(_, parent)| parent);
-            key.parent.eq_ignore_ascii_case(table)
-                && column.is_some_and(|column| parents.any(|it| it.eq_ignore_ascii_case(column)))
+            key.parent == table && column.is_some_and(|column| parents.any(|it| it == column))
         };
         Ok(objects.kinds(kinds).all()?.iter().any(uses)
             || ForeignKey::all(self.conn)?.iter().any(is_parent))
@@ -250,16 +250,14 @@ fn list_creations(undos: &[Undo], table: &Table) -> (Option<i64>, Vec<Creation>)
     let mut added = Vec::new();
     for (id, inverse) in undos {
         match inverse {
-            Inverse::Drop { kind, name }
-                if kind == "table" && name.eq_ignore_ascii_case(&table.name) =>
-            {
+            Inverse::Drop { kind, name } if kind == "table" && name == table.name => {
                 return (Some(*id), added);
             }
             Inverse::DropColumn { table: name, column }
-                if name.eq_ignore_ascii_case(&table.name) && !is_among(&added, column) =>
+                if name == table.name && !is_among(&added, column) =>
             {
                 let stored = table.column(column).filter(|column| !column.generated);
-                added.extend(stored.map(|column| (*id, column.name.clone())));
+                added.extend(stored.map(|column| (*id, column.name.to_string())));
             }
             _ => {}
         }

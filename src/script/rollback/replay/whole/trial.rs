@@ -123,7 +123,7 @@ impl<'t> Trial<'t> {
         let table = &removal.table;
         let mut names = removal.columns.clone();
         if removal.is_of_table() {
-            names.extend(table.stored_columns().map(|column| column.name.clone()));
+            names.extend(table.stored_columns().map(|column| column.name.to_string()));
         }
         let defaults = Defaults::of(table, &names);
         let has_blob_default =

@@ -42,7 +42,7 @@ impl RowStates {
     ) -> Result<Drained, DbError> {
         let (what, notes) = ("read the application's writes", self.write_log.notes());
         let number = self.write_log.note_number();
-        let pass = pass.filter(|pass| pass.driver == self.table.name);
+        let pass = pass.filter(|pass| pass.driver == self.table.name.as_str());
         let (former, width) = (self.table.scan.over('o'), self.scan.terms.len());
         let passed = match pass.map(|pass| &pass.frontier) {
             Some(Frontier::Through(Some(last))) => {

@@ -22,7 +22,8 @@ impl DeclaredKey {
             && shape.verb != Verb::Delete
             && !shape.is_witness()
             && table.key.iter().all(|key| COLLATIONS.contains(&key.collation.as_str()));
-        let columns: Vec<String> = is_needed.then(|| key_names(table).cloned().collect())?;
+        let columns: Vec<String> =
+            is_needed.then(|| key_names(table).map(str::to_owned).collect())?;
         let place =
             |name: &String| shape.guards.iter().chain(&shape.columns).position(|one| one == name);
         Some(Self { places: columns.iter().map(place).collect::<Option<_>>()?, columns })
@@ -48,8 +49,8 @@ impl DeclaredKey {
     }
 }
 
-fn key_names(table: &Table) -> impl Iterator<Item = &String> {
-    table.key.iter().map(|key| &key.name)
+fn key_names(table: &Table) -> impl Iterator<Item = &str> {
+    table.key.iter().map(|key| key.name.as_str())
 }
 
 impl Block {

@@ -78,11 +78,11 @@ impl Capture {
                 continue;
             };
             let stored: Vec<String> =
-                table.stored_columns().map(|column| column.name.clone()).collect();
+                table.stored_columns().map(|column| column.name.to_string()).collect();
             if last.is_insert() {
                 let call = self.call(&table, Verb::Insert, (Vec::new(), stored), ["NEW.", "NEW."]);
                 self.add(conn, &table, "AFTER INSERT", ("", &call), None)?;
-            } else if !known.get(&table.name).is_some_and(|writes| writes.deletes) {
+            } else if !known.get(table.name.as_str()).is_some_and(|writes| writes.deletes) {
                 let call = self.call(&table, Verb::Delete, (stored, Vec::new()), ["OLD.", "OLD."]);
                 self.add(conn, &table, "AFTER DELETE", ("", &call), Some(SideEffect::Deleted))?;
             }
@@ -100,7 +100,7 @@ impl Capture {
         let (is_direct, shapes) = (recorded.is_some(), self.shapes.len());
         let recorded = recorded.cloned().unwrap_or_default();
         let stored: Vec<String> =
-            table.stored_columns().map(|column| column.name.clone()).collect();
+            table.stored_columns().map(|column| column.name.to_string()).collect();
         let updated: Vec<&String> = writes.updates.difference(&recorded.updates).collect();
         let mut deletes = writes.deletes && !recorded.deletes;
         if deletes && !is_filled_by_triggers(conn, &table.name)? {
@@ -117,7 +117,7 @@ impl Capture {
         }
         let columns = updated.iter().filter_map(|name| table.column(name));
         for column in columns.filter(|column| !column.not_null && !recorded.inserts) {
-            let (name, set) = (ident(&column.name), vec![column.name.clone()]);
+            let (name, set) = (ident(&column.name), vec![column.name.to_string()]);
             let call = self.call(
                 table,
                 Verb::Update,

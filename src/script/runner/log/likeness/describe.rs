@@ -47,7 +47,9 @@ impl Describer {
             return Ok(None);
         }
         let mut others = block.other_columns(conn, table, shape)?;
-        others.retain(|name| !is_added(name) && table.key.iter().all(|key| key.name != *name));
+        others.retain(|name| {
+            !is_added(name) && table.key.iter().all(|key| key.name.as_str() != *name)
+        });
         if others.is_empty() {
             return Ok(None);
         }

@@ -23,7 +23,7 @@ pub(super) struct Cell<'c> {
 /// An `UPDATE` whose expressions name their columns without the table or its alias.
 pub(super) fn without_qualifiers(sql: &ParsedSql) -> ParsedSql {
     let clauses = sql.clauses();
-    sql.rewritten(unqualify(sql, clauses.alias.as_ref().unwrap_or(&clauses.table)))
+    sql.rewritten(unqualify(sql, clauses.alias.as_deref().unwrap_or(&clauses.table)))
 }
 
 impl Cell<'_> {
@@ -48,9 +48,7 @@ impl Cell<'_> {
         let mut found = Emptiness::default();
         for test in split_operands(tokens, term, "or") {
             let Span { start, end } = tokens.unwrapped(test);
-            tokens
-                .column_name(&(start..start + 1))
-                .filter(|one| one.eq_ignore_ascii_case(self.name))?;
+            tokens.column_name(&(start..start + 1)).filter(|one| one == self.name)?;
 
             let is = |words| end > start + 1 && tokens.skip(start + 1, words) == end;
             if is("is null") || is("isnull") {

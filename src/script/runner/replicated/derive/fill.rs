@@ -14,6 +14,7 @@ use crate::job::state::ChangeRow;
 use crate::migration::script::directive::KEEP_DEFAULTS;
 use crate::migration::script::{ParsedSql, Statement};
 use crate::migration::translated::{TranslatedChange, are_safe_constraints};
+use crate::text::name::SqlName;
 
 pub(super) const UNSAFE_CONSTRAINTS: &str = "a derived column can only have a type, a literal \
     DEFAULT, NOT NULL with that default, and one of SQLite's collations";
@@ -26,7 +27,7 @@ const CONSTRAINTS: &str =
 pub(super) struct Fill<'f> {
     /// The last statement about it.
     pub statement: &'f Statement,
-    table: String,
+    table: SqlName,
     column: Column,
     affinity: Affinity,
     /// Its default, unless that is NULL.
@@ -77,11 +78,12 @@ impl<'f> Fill<'f> {
     }
 
     pub fn is_of(&self, table: &str, column: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table) && self.column.name.eq_ignore_ascii_case(column)
+        self.table == table && self.column.name == column
     }
 
     pub fn reads(&self, table: &str, column: &str) -> bool {
-        self.table == table && self.sources.iter().any(|name| name.eq_ignore_ascii_case(column))
+        self.table.as_str() == table
+            && self.sources.iter().any(|name| name.eq_ignore_ascii_case(column))
     }
 
     pub fn has_value(&self) -> bool {
@@ -163,7 +165,7 @@ impl<'f> Fill<'f> {
                 && matches!(&words[..], [(word, _)] if *word == as_token(&column.name))
         };
         if let Some(source) = table.columns.iter().find(is_copied) {
-            self.copied = Some(source.name.clone());
+            self.copied = Some(source.name.to_string());
         }
 
         self.value = Some(match self.expression() {

@@ -59,7 +59,7 @@ pub(super) fn choose(
     let best = columns.iter().filter(fits).min_by_key(|(column, content)| {
         (*content == Content::Unknown, avoided.has(&column.name), *content)
     });
-    Ok(best.map(|(column, _)| column.name.clone()))
+    Ok(best.map(|(column, _)| column.name.to_string()))
 }
 
 /// The content of each stored column.

@@ -87,7 +87,9 @@ impl SchemaFiles {
     fn add(&mut self, sql: &str, Part { path, changed_at, .. }: &Part) {
         if let Some(table) = created_table(sql) {
             for earlier in &mut self.indexes {
-                if earlier.index.table == table && earlier.position == IndexPosition::AfterTable {
+                if earlier.index.table.as_str() == table
+                    && earlier.position == IndexPosition::AfterTable
+                {
                     earlier.position = IndexPosition::Hidden;
                 }
             }
@@ -118,7 +120,7 @@ impl SchemaFiles {
     /// The last statement for the index `name` that stands in this `position`.
     pub fn index(&self, name: &str, position: IndexPosition) -> Option<&WrittenIndex> {
         let mut placed = self.indexes.iter().filter(|one| one.position == position);
-        placed.rfind(|one| one.index.name.eq_ignore_ascii_case(name))
+        placed.rfind(|one| one.index.name == name)
     }
 }
 

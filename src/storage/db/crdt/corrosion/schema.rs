@@ -14,6 +14,7 @@ use crate::db::expr::never_fails;
 use crate::db::quote::{ident, shown};
 use crate::db::schema::Objects;
 use crate::db::{self, COLLATIONS, DbError, Doing, Sql, Table};
+use crate::text::name::SqlName;
 use crate::text::tokens::Tokens;
 
 const SCHEMA: Known = Known { name: "__corro_schema", columns: ["type", "name", "sql"] };
@@ -89,7 +90,7 @@ fn is_capitalised(word: &str) -> bool {
 /// The name at token `at`, as the agent spells it.
 fn read_name(tokens: &Tokens<'_>, at: usize) -> String {
     let word = tokens.word(at);
-    if is_capitalised(word) { word.to_ascii_uppercase() } else { tokens.name(at) }
+    if is_capitalised(word) { word.to_ascii_uppercase() } else { tokens.name(at).into() }
 }
 
 /// The table that `sql` creates, as the agent spells it. Returns `None` for another statement.
@@ -130,8 +131,8 @@ fn without_distinct(words: impl Iterator<Item = String>) -> Vec<String> {
 /// A `CREATE INDEX` statement, as the agent reads it.
 #[derive(Clone, Debug)]
 pub struct CreateIndex {
-    pub name: String,
-    pub table: String,
+    pub name: SqlName,
+    pub table: SqlName,
     is_unique: bool,
     /// Whether the name of the index or of its table is in square brackets.
     has_brackets: bool,
@@ -172,8 +173,8 @@ impl CreateIndex {
         };
         let closed = format!("{sql};");
         Some(Self {
-            name: read_name(&tokens, on - 1),
-            table: read_name(&tokens, on + 1),
+            name: read_name(&tokens, on - 1).into(),
+            table: read_name(&tokens, on + 1).into(),
             is_unique: kind > 1,
             has_brackets: [on - 1, on + 1].iter().any(|at| tokens.word(*at).starts_with('[')),
             hides_semicolon: Tokens::new(&closed).ok()?.all() == tokens.all(),
@@ -191,7 +192,8 @@ impl CreateIndex {
     /// Whether the agent takes both for the same index. Otherwise it drops one and builds the
     /// other.
     pub fn is_same(&self, other: &Self) -> bool {
-        (&self.name, &self.table, self.is_unique) == (&other.name, &other.table, other.is_unique)
+        (&*self.name, &*self.table, self.is_unique)
+            == (&*other.name, &*other.table, other.is_unique)
             && self.body.join(" ") == other.body.join(" ")
     }
 
@@ -204,7 +206,9 @@ impl CreateIndex {
             _ if self.has_brackets => "a name is in square brackets".to_owned(),
             _ if self.hides_semicolon => "its text ends in a comment".to_owned(),
             _ if has_untyped_cast(&self.sql) => UNTYPED_CAST.to_owned(),
-            Some(table) if table != self.table => format!("it does not spell its table {table}"),
+            Some(table) if table != self.table.as_str() => {
+                format!("it does not spell its table {table}")
+            }
             _ => return Ok(None),
         }))
     }
@@ -229,7 +233,7 @@ impl CreateIndex {
                 _ => is_among(SIGNS, &own),
             }
         };
-        if is_capitalised(&self.name) && self.name != self.name.to_ascii_uppercase() {
+        if is_capitalised(&self.name) && self.name.as_str() != self.name.to_ascii_uppercase() {
             return Ok(Some("its name is a keyword in quotes".to_owned()));
         }
         let unknown = (0..self.body.len()).find(|at| !is_known(at)).map(|at| &self.body[at]);

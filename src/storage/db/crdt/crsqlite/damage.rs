@@ -65,7 +65,7 @@ pub(super) fn unknown_layout(conn: &Connection) -> Result<Option<String>, DbErro
     let (known, triggers) =
         (clocked_tables(conn)?, Objects::triggers(conn).matching("*__crsql_*trig"));
     let mut tables = triggers.all()?.into_iter().map(|trigger| trigger.table);
-    let table = tables.find(|table| !known.iter().any(|one| one.eq_ignore_ascii_case(table)));
+    let table = tables.find(|table| !known.iter().any(|one| one == table));
     Ok(table.map(|table| {
         format!("{table} has cr-sqlite's triggers, but there is no table {table}__crsql_clock")
     }))

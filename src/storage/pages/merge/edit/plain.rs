@@ -58,9 +58,9 @@ pub fn find_obstacle_to_update(
     }
     let is_set = |base: &String| columns.iter().any(|name| name.eq_ignore_ascii_case(base));
     for column in table.columns.iter().filter(|column| column.generated) {
-        let bases = table.with_bases(std::slice::from_ref(&column.name));
+        let bases = table.with_bases(&[column.name.to_string()]);
         if bases.iter().any(is_set) && !accepts_any_value(conn, table, column)? {
-            return Ok(Some(Obstacle::Generated(column.name.clone())));
+            return Ok(Some(Obstacle::Generated(column.name.to_string())));
         }
     }
     Ok(None)
@@ -83,9 +83,11 @@ pub(super) fn find_obstacle_in_table(
         return Ok(Some(Obstacle::Other("the database is in UTF-16")));
     }
     let stored = stored_columns(conn, table)?;
-    let computed =
-        table.columns.iter().find(|column| column.generated && stored.contains(&column.name));
-    Ok(computed.map(|column| Obstacle::Generated(column.name.clone())))
+    let computed = table
+        .columns
+        .iter()
+        .find(|column| column.generated && stored.iter().any(|name| name == column.name));
+    Ok(computed.map(|column| Obstacle::Generated(column.name.to_string())))
 }
 
 /// Returns `None` if `sql` only stores records of `table`, in exactly the trees with these `roots`.
@@ -138,7 +140,7 @@ pub(super) fn find_obstacle_in_statement(
     Ok(Some(match index {
         _ if has("FkCounter FkIfZero FkCheck") => Obstacle::ForeignKey,
         _ if has("Program") => Obstacle::Trigger,
-        Some(index) => Obstacle::Index(index.name),
+        Some(index) => Obstacle::Index(index.name.into()),
         None if has("OpenRead") => Obstacle::ForeignKey,
         None if program.iter().any(|instruction| {
             instruction.opcode == "Halt" && instruction.p1 == VIOLATED_CHECK

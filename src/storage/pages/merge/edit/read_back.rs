@@ -10,6 +10,7 @@ use super::tree::Tree;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Table};
 use crate::pages::is_damage;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "read edited rows back";
 
@@ -38,7 +39,7 @@ pub(super) struct Queries {
     /// converted.
     new_row: String,
     /// Each virtual column, with the query that computes it for the rows between two keys.
-    generated: Vec<(String, String)>,
+    generated: Vec<(SqlName, String)>,
 }
 
 impl Queries {
