@@ -68,6 +68,7 @@ use crate::runner::log::orphans;
 use crate::runner::replicated::Surveys;
 use crate::statement::history;
 use crate::statement::ledger::{Ledger, Records};
+use crate::text::name::SqlName;
 use crate::warning::{self, RunWarning};
 
 /// How long a worker waits for the application's transaction to end. The usual way waits longer, because a signal can
@@ -439,7 +440,7 @@ fn is_new(conn: &Connection, (migration, options): &File<'_>) -> Result<bool> {
 /// new definition. The files of a folder skip them for empty tables: a new database has nothing to lose, and its
 /// migrations may rebuild hundreds of tables.
 fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions) -> bool {
-    let has_rows = |table: &String| {
+    let has_rows = |table: &SqlName| {
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
         conn.has("look for a row", &sql, []).unwrap_or(false)
     };

@@ -349,7 +349,7 @@ pub(super) fn check_statements(
         // The step drops a table that a foreign key refers to. If the file renames the referring table, that table is
         // checked only when the `DROP` runs. Users' scripts expect exit code 6 in that case, which a refusal here would
         // not give.
-        let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child == table);
+        let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child.as_str() == table);
         let refusal = check_dangling(conn, step, |table| is_untouched(table) && keeps_name(table))?;
         let refusal = refusal.or_else(|| check_is_other(conn, &step.statement));
         let not_in_place = step.not_in_place.clone().filter(|_| options.sql.in_place);
