@@ -55,9 +55,7 @@ impl Context {
         }
         let history = options.sql.history.clone().filter(|_| migration.is_translated());
         if migration.script().is_none() {
-            let folder = options.sql.engine.folder.take();
-            options.sql = options.sql.for_toml_files();
-            options.sql.engine.folder = folder;
+            options.sql = options.sql.for_toml_file_among_others();
         }
         options.sql.history = options.sql.history.or(history);
         options

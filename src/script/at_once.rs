@@ -30,8 +30,7 @@ use self::judgements::Findings;
 pub use self::judgements::Judgements;
 pub use self::rollback::roll_back;
 use super::check::{Turn, judge_knowing, judge_with_losses};
-use super::locked::deadline::Timer;
-use super::locked::{Limit, statement};
+use super::locked::statement;
 use super::rollback::rowids;
 use super::way::{Decision, Recorded, Way};
 use super::{application, locked, review};
@@ -42,6 +41,7 @@ use crate::db::schema::Objects;
 use crate::db::written::WriteMeter;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::application::sqlite_version;
+use crate::job::deadline::{Limit, Timer};
 use crate::job::error::Result;
 use crate::job::gap::Stretch;
 use crate::job::journal::SMALL_BYTES_MAX;
@@ -66,6 +66,9 @@ use crate::warning::{self, RunWarning};
 /// How long a worker waits for the application's transaction. The usual way waits longer, but its wait can be
 /// interrupted.
 const WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// No larger database is taken to consist of empty tables.
+const SCHEMA_BYTES_MAX: u64 = 128 << 20;
 
 /// A file with its options.
 type File<'m> = (&'m Migration, RunOptions);
@@ -145,21 +148,29 @@ pub fn run(
     mut among: Option<Among<'_>>,
     monitor: &dyn Monitor,
 ) -> Result<Vec<RunReport>> {
-    let (mut shared, mut reports) = (None, Vec::<RunReport>::new());
+    let (mut shared, mut reports) = (None::<Shared<'_>>, Vec::<RunReport>::new());
     let (meter, mut counted) = (WriteMeter::start(), 0);
     let mut count_bytes = |report: &mut RunReport| {
         let before = std::mem::replace(&mut counted, meter.bytes());
         report.script.iter_mut().for_each(|script| script.bytes_written += counted - before);
     };
-    let db_fits = if among.is_some() { fits_among_many } else { is_small_and_idle };
     let group_fits = |group: &Vec<File<'_>>| {
         group.iter().all(|(file, options)| !options.sql.repeats(file) && !needs_job(options))
-            && db_fits(db)
     };
     let joins_all = among.as_ref().is_some_and(|among| among.joins_all);
     let judgements = among.as_ref().map(|among| among.judgements);
     let mut lent = among.as_mut().and_then(|among| among.conn.take());
     for group in files.take_while(group_fits) {
+        let db_fits = match among {
+            Some(_) => fits_among_many(db),
+            None => {
+                has_few_rows(db, shared.as_ref().map(|shared| &shared.conn))
+                    && !LockWatch::new(db).is_in_use()
+            }
+        };
+        if !db_fits {
+            break;
+        }
         if shared.is_none() {
             shared = Shared::open(db, lent.take(), judgements).ok();
         }
@@ -241,6 +252,19 @@ fn is_small(db: &Path) -> bool {
     std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX)
 }
 
+/// Whether the database is small, apart from the page that each table and index takes even if it is empty. Otherwise a long
+/// history would outgrow the short way by its schema alone. `conn` is a connection to it, if there is one yet.
+fn has_few_rows(db: &Path, conn: Option<&Connection>) -> bool {
+    let Ok(size) = std::fs::metadata(db).map(|meta| meta.len()) else { return false };
+    let is_schema = |conn: &Connection| {
+        let sql = format!("SELECT count(*) FROM {}", Objects::of(conn).subquery());
+        let objects: u64 = conn.value("measure the schema", &sql, [])?;
+        Ok::<_, DbError>(size <= SMALL_BYTES_MAX + objects * conn.setting::<u64>("page_size")?)
+    };
+    let measure = || conn.map_or_else(|| is_schema(&db::crdt::reader(db)?), is_schema);
+    size <= SMALL_BYTES_MAX || size <= SCHEMA_BYTES_MAX && measure().unwrap_or(false)
+}
+
 fn is_small_and_idle(db: &Path) -> bool {
     is_small(db) && !LockWatch::new(db).is_in_use()
 }
@@ -259,6 +283,8 @@ struct Shared<'s> {
     /// A copy of the schema without rows, and the `schema_version` of the database that it matches.
     scratch: Option<Connection>,
     schema_version: Option<i64>,
+    /// The `data_version` at which no other migration was in the way. A file that has taken the short way never is.
+    unblocked_at: Option<i64>,
     /// Paces the transactions if an application has the database open. It is also set if one could have it open
     /// unnoticed, which is the case for a database with tables outside WAL mode.
     gaps: Option<Stretch>,
@@ -286,6 +312,7 @@ impl<'s> Shared<'s> {
             judgements,
             scratch: None,
             schema_version: None,
+            unblocked_at: None,
             gaps: may_be_open.then(|| Stretch::new(SystemClock::real())),
             is_live: false,
         })
@@ -324,10 +351,12 @@ impl<'s> Shared<'s> {
         let data_version: i64 = conn.setting("data_version")?;
         let version: i64 = conn.setting("schema_version")?;
         if self.schema_version.is_some_and(|last_version| last_version != version)
-            || !can_begin(conn, files)?
+            || self.unblocked_at != Some(data_version) && is_blocked(conn)?
+            || !are_new(conn, files)?
         {
             return Ok(None);
         }
+        self.unblocked_at = Some(data_version);
         let is_first = self.schema_version.is_none();
         let needs_basis = is_first || self.judgements.is_some();
         let basis = if needs_basis { basis::digest(conn, options)? } else { None };
@@ -363,7 +392,8 @@ impl<'s> Shared<'s> {
             Ok(matches!(findings, Findings::OfSchema(_))
                 && conn.setting::<i64>("schema_version")? == version
                 && basis::digest(conn, options)? == basis
-                && can_begin(conn, files)?)
+                && !is_blocked(conn)?
+                && are_new(conn, files)?)
         };
         if conn.setting::<i64>("data_version")? != data_version && !still_holds()? {
             return Ok(None);
@@ -398,15 +428,15 @@ impl<'s> Shared<'s> {
     }
 }
 
-/// Whether all `files` are new, and no other migration blocks them. If a reversible file or a repeating purge is open,
-/// the usual way must end it first.
-fn can_begin(conn: &Connection, files: &[File<'_>]) -> Result<bool> {
+/// Whether a reversible file or a repeating purge is open, which the usual way must end first.
+fn is_blocked(conn: &Connection) -> Result<bool, DbError> {
     let is_in_the_way = |ledger: &Ledger| {
         ledger.undo.way_back.is_some() || ledger.settings.repeats && ledger.holds_tables()
     };
-    if Ledger::unpacked(conn)?.iter().any(|(_, ledger)| is_in_the_way(ledger)) {
-        return Ok(false);
-    }
+    Ok(Ledger::unpacked(conn)?.iter().any(|(_, ledger)| is_in_the_way(ledger)))
+}
+
+fn are_new(conn: &Connection, files: &[File<'_>]) -> Result<bool> {
     for file in files {
         if !is_new(conn, file)? {
             return Ok(false);

@@ -10,7 +10,6 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::in_place::{follow, own_fill};
-use super::locked::deadline::until_cancelled;
 use super::review;
 use super::way::{Decision, Occasion, Pending};
 use crate::db::Doing;
@@ -19,6 +18,7 @@ use crate::db::crdt::reader;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::schema::Objects;
 use crate::function::Functions;
+use crate::job::deadline::until_cancelled;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;

@@ -16,8 +16,6 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-pub(crate) use self::deadline::Limit;
-use self::deadline::Timer;
 pub(crate) use self::estimate::estimate;
 use super::runner::Runner;
 use crate::analyse::counts::Counts;
@@ -26,12 +24,11 @@ use crate::analyse::schema_edits::SchemaEdits;
 use crate::analyse::{attached, settings};
 use crate::connection;
 use crate::db::{self, DbError};
-pub(crate) use crate::job::deadline;
+use crate::job::deadline::{Limit, Timer};
 use crate::job::error::Result;
 use crate::job::lasting::LastingTriggers;
 use crate::job::monitor::Stage;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
-pub(crate) use crate::job::trial::with_margin as sufficient;
 use crate::reversible::{Gate, SwitchBack};
 use crate::runner::conflicts::virtual_tables;
 use crate::runner::derived::CarriedTriggers;

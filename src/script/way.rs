@@ -32,6 +32,7 @@ use crate::analyse::counts;
 use crate::analyse::rehearse::{Step, place, refused};
 use crate::db::DbError;
 use crate::db::quote::ident;
+use crate::job::deadline::is_cancelled;
 use crate::job::diagnosis::{Class, Kind};
 use crate::job::earlier::rebuilds;
 use crate::job::error::{Result, RunError};
@@ -249,9 +250,7 @@ impl Pending<'_> {
         };
         let survey = match Survey::new(conn, schema, ledger, steps, options, shortcuts, earlier) {
             Err(RunError::Db(error @ DbError::Sql { .. }))
-                if !error.is_of_file()
-                    && !error.is_busy()
-                    && !locked::deadline::is_cancelled(&options.cancel) =>
+                if !error.is_of_file() && !error.is_busy() && !is_cancelled(&options.cancel) =>
             {
                 let why = format!("dotfill failed to plan the copies ({error})");
                 return Ok(Decision::Unplanned { reason: self.allow_lock(first, &why)? });

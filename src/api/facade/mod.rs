@@ -75,9 +75,7 @@ fn in_form<'a>(
     let migration =
         translation.map_err(RunError::released)?.map_or(Cow::Borrowed(migration), Cow::Owned);
     if migration.script().is_none() && usage == Use::StartAmongOthers {
-        let folder = run.sql.engine.folder.take();
-        run.sql = run.sql.for_toml_files();
-        run.sql.engine.folder = folder;
+        run.sql = run.sql.for_toml_file_among_others();
     }
     run.sql.narrow_for(&migration);
     Ok((migration, run))

@@ -10,6 +10,7 @@ use rusqlite::{Connection, InterruptHandle};
 
 use super::Job;
 use crate::db::locks::LockWatch;
+use crate::job::diagnosis::{Class, Kind};
 use crate::job::error::{Result, RunError};
 
 /// How often the watching thread looks at the flag, and repeats an interruption: `SQLite` forgets one that arrives
@@ -147,6 +148,32 @@ impl Timer {
     pub fn has_run_out(&self) -> bool {
         self.counted.lock().1 >= self.limit.time()
     }
+}
+
+/// Has `transact` make one transaction under the timer that it gets. Its lock was announced by this `estimate`.
+///
+/// # Errors
+/// If the time has run out, a refusal that begins with `doing`. It advises the `--max-lock` that `find_max_lock` returns for
+/// the time that was exceeded.
+pub fn limit_lock<'a, E: AsMut<Job<'a>>, T>(
+    engine: &mut E,
+    (doing, estimate): (&str, Duration),
+    transact: impl FnOnce(&mut E, &Timer) -> Result<T>,
+    find_max_lock: impl FnOnce(&mut E, Duration) -> String,
+) -> Result<T> {
+    let job = engine.as_mut();
+    let timer = Timer::new(Limit::given_or_announced(job, estimate), &job.db);
+    let done = transact(engine, &timer);
+    if done.is_ok() || !timer.has_run_out() {
+        return done;
+    }
+    let (time, at) = (timer.limit.time(), format!("migration {}", engine.as_mut().id()));
+    let cause = format!(
+        "{doing} in one transaction blocks other writers for over {} ms, and was rolled back",
+        time.as_millis()
+    );
+    let remedy = format!("allow the pause with --max-lock {}", find_max_lock(engine, time));
+    Err(Class::Blocked.diagnose(at, cause, remedy).of_kind(Kind::Lock).into())
 }
 
 /// Does `work`, whose statements fail after `limit` or once `cancel` is set. Also returns whether the time ran out.

@@ -253,6 +253,14 @@ impl SqlOptions {
         }
     }
 
+    /// The same for a TOML file among other files, which still knows its folder.
+    #[doc(hidden, alias = "internal")]
+    pub fn for_toml_file_among_others(&self) -> Self {
+        let mut options = self.for_toml_files();
+        options.engine.folder.clone_from(&self.engine.folder);
+        options
+    }
+
     /// Removes what does not apply to `migration` if it is a translation. That has `skip_errors` in
     /// its changes and needs no undo log, and its user may not know that it is derived.
     #[doc(hidden, alias = "internal")]

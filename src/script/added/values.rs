@@ -19,9 +19,9 @@ use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::function::{AskOptions, Remembered};
+use crate::job::deadline::until_cancelled;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
-use crate::locked::deadline::until_cancelled;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
 use crate::statement::ledger::Ledger;
 

@@ -8,14 +8,13 @@ use rusqlite::Connection;
 use super::cores::Core;
 use super::{basis, fits, has_no_requests, lock_limit};
 use crate::db;
+use crate::job::deadline::{Limit, Timer};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Progress};
 use crate::job::options::RunOptions;
 use crate::job::report::Cleared;
 use crate::job::state::{MigrationRow, Phase};
 use crate::job::{Job, Unclaimed, session};
-use crate::locked::Limit;
-use crate::locked::deadline::Timer;
 use crate::migration::Migration;
 use crate::statement::ledger::{Ledger, Records, note};
 

@@ -19,12 +19,13 @@ use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
 use crate::db::crdt::crsqlite::{CrTable, damage};
 use crate::db::quote::{ident, text};
 use crate::db::{self, DbError, Doing, Sql};
+use crate::job::deadline::Timer;
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
 use crate::job::track;
-use crate::locked::deadline::Timer;
+use crate::job::trial::with_margin;
 use crate::locked::statement::{check_drop, failure, record};
 use crate::locked::{self, long};
 use crate::migration::Migration;
@@ -96,7 +97,7 @@ pub(crate) fn check_locks(
         if needed > limit {
             let (line, time) = (steps[at].statement.line, needed.as_millis());
             let message = format!("{NO_ONLINE_WAY}, for up to about {time} ms{}", explain(why));
-            let remedy = format!("allow that with --max-lock {}", locked::sufficient(needed));
+            let remedy = format!("allow that with --max-lock {}", with_margin(needed));
             steps[at].warnings.push(Concern::BlocksWriters.warning(line, message, remedy));
         }
         at += count;
@@ -119,7 +120,7 @@ fn too_long(
     state: Effect,
 ) -> RunError {
     let cause = format!("{NO_ONLINE_WAY}, for longer than --max-lock allows{}", explain(why));
-    let remedy = format!("allow the pause with --max-lock {}", locked::sufficient(needed));
+    let remedy = format!("allow the pause with --max-lock {}", with_margin(needed));
     let blocked = Class::Blocked.diagnose(place(migration, &step.statement), cause, remedy);
     blocked.of_kind(Kind::Lock).with_effect(state).into()
 }

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::purge::count_matches;
 use crate::analyse::{Batched, Verb};
+use crate::job::deadline;
 use crate::job::monitor::Deleted;
-use crate::locked::deadline;
 use crate::runner::Runner;
 
 /// The rows that are left are counted once, after this time, and for at most a tenth of it.

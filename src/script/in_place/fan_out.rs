@@ -11,9 +11,11 @@ use super::cascade::Cascade;
 use crate::analyse::Verb;
 use crate::analyse::rehearse::{Step, place};
 use crate::db;
+use crate::job::deadline::Limit;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
-use crate::locked::{self, Limit, long, trial};
+use crate::job::trial::with_margin;
+use crate::locked::{long, trial};
 use crate::migration::Migration;
 use crate::runner::Runner;
 use crate::warning::Concern;
@@ -43,7 +45,7 @@ pub(crate) fn check(
 
         // An `UPDATE` may leave the key as it is, so it is tried.
         if options.sql.binds_every_lock() && lock >= limit * 2 && cascade.verb == Verb::Delete {
-            return Err(refusal(migration, step, &problem, &locked::sufficient(lock)));
+            return Err(refusal(migration, step, &problem, &with_margin(lock)));
         }
         step.warnings.push(Concern::BlocksWriters.warning(step.statement.line, problem, REMEDY));
     }

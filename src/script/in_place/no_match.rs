@@ -12,10 +12,11 @@ use crate::analyse::Verb;
 use crate::analyse::query::Rows;
 use crate::analyse::rehearse::Step;
 use crate::db::Sql;
+use crate::job::deadline;
 use crate::job::error::Result;
 use crate::job::state::{ChangeRow, Phase};
+use crate::locked;
 use crate::locked::statement::start_counter;
-use crate::locked::{self, deadline};
 use crate::runner::Runner;
 use crate::runner::reading::Reading;
 

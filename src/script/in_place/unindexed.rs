@@ -15,8 +15,8 @@ use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::db::quote::{all, ident, list};
 use crate::db::threads::processor_time;
 use crate::db::{self, DbError, Sql};
+use crate::job::deadline;
 use crate::job::options::RunOptions;
-use crate::locked::deadline;
 use crate::locked::estimate::{self, ratio};
 use crate::migration::Migration;
 use crate::text::index::CreateIndex;
@@ -55,7 +55,8 @@ pub(crate) struct Removed {
 impl ChildScan {
     pub fn all(conn: &Connection, steps: &[Step]) -> Result<Vec<Self>, DbError> {
         let mut all = Vec::new();
-        if db::used_bytes(conn)? < DATABASE_BYTES_MIN {
+        let writes_nothing = |step: &Step| step.written_tables().next().is_none();
+        if steps.iter().all(writes_nothing) || db::used_bytes(conn)? < DATABASE_BYTES_MIN {
             return Ok(all);
         }
         let keys = ForeignKey::all(conn)?;

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::deadline::{self, Timer};
 use super::statement::failure;
 use super::{Locked, long};
 use crate::analyse::rehearse::{Step, place, run_to_end};
@@ -14,10 +13,12 @@ use crate::db::free_space::{NEGLIGIBLE_BYTES, in_mib};
 use crate::db::locks::LockWatch;
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
+use crate::job::deadline::{self, Timer};
 use crate::job::diagnosis::{Class, Diagnosis, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::session::without_waiting;
+use crate::job::trial::with_margin;
 use crate::locked;
 use crate::migration::Migration;
 use crate::migration::script::Upkeep;
@@ -262,7 +263,7 @@ fn vacuum_needs(class: Class, migration: &Migration, step: &Step, time: Duration
     let cause = "VACUUM has no online way, and blocks writers for longer than is allowed";
     let remedy = format!(
         "pass --max-lock={} if they can wait that long, {}",
-        locked::sufficient(time),
+        with_margin(time),
         vacuum_alternative(step)
     );
     class.diagnose(place(migration, &step.statement), cause, remedy).of_kind(Kind::Lock)

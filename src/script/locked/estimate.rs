@@ -11,6 +11,7 @@ use crate::analyse::rehearse::Step;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::job::btree;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
 
 // Assumed costs in seconds, on the slow side of a server with an SSD.
@@ -149,7 +150,8 @@ impl<'c> Sizes<'c> {
                     .sum())
             }
             Action::Afterwards(Upkeep::Reindex) => {
-                let build = |size: &Size| size.indexes * size.read() + size.entries() * INDEX_ENTRY;
+                let build =
+                    |size: &Size| size.indexes * btree::statement_seconds(size.rows, size.bytes);
                 Ok(self.maintained(step)?.iter().map(build).sum())
             }
             Action::Afterwards(_) | Action::Header(_) | Action::Detach(_) => Ok(0.0),
@@ -201,7 +203,7 @@ impl<'c> Sizes<'c> {
                 let Some(table) = step.indexed_table() else { return Ok(0.0) };
                 let size = self.of(&table)?;
                 size.indexes += 1.0;
-                size.read() + size.rows * INDEX_ENTRY
+                btree::statement_seconds(size.rows, size.bytes)
             }
             Ddl::Drop { kind, name } if kind == "table" => {
                 let size = std::mem::take(self.of(name)?);

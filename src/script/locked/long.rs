@@ -14,16 +14,17 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::deadline::announce;
-use super::{Limit, Locked, deadline, estimate, sufficient, trial};
+use super::{Locked, estimate, trial};
 use crate::analyse::Verb;
 use crate::analyse::rehearse::{Step, place};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, busy_handler};
+use crate::job::deadline::{self, Limit, announce};
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::Warning;
+use crate::job::trial::with_margin;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
 use crate::runner::Runner;
@@ -62,7 +63,7 @@ impl LongLock {
     /// Refuses the file before its first write if the statement has no chance to keep to a limit that the user has given.
     pub fn check(&self, migration: &Migration, steps: &[Step], options: &RunOptions) -> Result<()> {
         if options.sql.binds_every_lock() && self.needed >= options.sql.statement_lock() * 2 {
-            let (step, max_lock) = (&steps[self.at], sufficient(self.needed));
+            let (step, max_lock) = (&steps[self.at], with_margin(self.needed));
             return Err(refusal((migration, options), step, &max_lock, Effect::Unchanged));
         }
         Ok(())
@@ -143,7 +144,7 @@ pub(crate) fn check_searches(
         // A query that fails needs an earlier statement.
         let search = || db::each_row(conn, ("try a statement", &sql), [], &mut |_| Ok(true));
         if deadline::within(conn, Some(limit), &options.cancel, search).1 {
-            let max_lock = sufficient(limit * 2);
+            let max_lock = with_margin(limit * 2);
             return Err(refusal((migration, options), step, &max_lock, Effect::Unchanged));
         }
     }
@@ -266,7 +267,7 @@ pub(crate) fn run_slow<'r, 'a>(
         }
     }
     if is_binding {
-        return Err(refusal((migration, options), step, &sufficient(estimate), state));
+        return Err(refusal((migration, options), step, &with_margin(estimate), state));
     }
     let at = place(migration, &step.statement);
     runner.job.monitor.warn(&format!("{at}: {}", warning(step, estimate)));

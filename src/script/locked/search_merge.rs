@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::deadline::Timer;
-use super::{Limit, Locked, long, warn_of_overrun};
+use super::{Locked, long, warn_of_overrun};
 use crate::analyse::rehearse::Step;
+use crate::job::deadline::{Limit, Timer};
 use crate::job::diagnosis::Effect;
 use crate::job::error::Result;
 use crate::job::search_merge::SearchMerge;

@@ -20,7 +20,7 @@ use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Range, Sql, Table};
-use crate::locked::deadline;
+use crate::job::deadline;
 use crate::locked::estimate::ratio;
 use crate::migration::script::ParsedSql;
 use crate::statement::key::Key;

@@ -14,6 +14,7 @@ use crate::job::btree::Method;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::ScriptPlan;
+use crate::job::trial::with_margin;
 use crate::locked;
 use crate::locked::estimate::ratio;
 use crate::locked::long::LongLock;
@@ -167,7 +168,7 @@ impl Tried<'_> {
         let needed = locked::estimate(self.conn, self.steps)?;
         let allow = format!(
             "allow a pause of the application's writes with --max-lock {}",
-            locked::sufficient(needed)
+            with_margin(needed)
         );
         if self
             .options

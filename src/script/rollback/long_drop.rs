@@ -8,10 +8,9 @@ use crate::alter::{self, Altered, Change, ChangeKind, LockedStep};
 use crate::analyse::rehearse::statements;
 use crate::cutover::blob_handles;
 use crate::db::{self, DbError, Table};
-use crate::job::diagnosis::{Class, Kind};
-use crate::job::error::{Result, RunError};
-use crate::locked::deadline::Timer;
-use crate::locked::{Limit, long, trial};
+use crate::job::deadline::{Timer, is_cancelled, limit_lock};
+use crate::job::error::Result;
+use crate::locked::trial;
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
 
@@ -56,7 +55,7 @@ pub(super) fn drop_online(
     locked: &dyn LockedStep,
 ) -> Result<Option<String>> {
     let cancel = &runner.job.options.cancel;
-    let must_end = || crate::locked::deadline::is_cancelled(cancel);
+    let must_end = || is_cancelled(cancel);
     if blob_handles::may_write(runner.job.conn(), (table, columns), &must_end)? {
         return Ok(Some("a copy of the table could miss a write through a BLOB handle".to_owned()));
     }
@@ -93,25 +92,13 @@ pub(super) fn drop_within_limit<'r, 'a>(
     needed: Duration,
     transact: &mut dyn FnMut(&mut Runner<'r, 'a>, &Timer) -> Result<()>,
 ) -> Result<()> {
-    let timer = Timer::new(Limit::given_or_announced(runner.job, needed), &runner.job.db);
-    match transact(runner, &timer) {
-        Err(_) if timer.has_run_out() => Err(refuse_overrun(runner, drops, timer.limit())),
-        done => done,
-    }
-}
-
-fn refuse_overrun(
-    runner: &mut Runner<'_, '_>,
-    drops: Vec<(Ddl, String)>,
-    limit: Limit,
-) -> RunError {
-    let statements: Vec<String> = drops.into_iter().map(|(_, sql)| sql).collect();
-    let max_lock = trial::sufficient_for_sql(runner, &statements, limit.time());
-    let excess = long::describe_excess(runner.job.options);
-    let cause = format!(
-        "the rollback is not finished, because dropping a column blocks other writers {excess}"
-    );
-    let remedy = format!("allow the pause with --max-lock {max_lock}");
-    let at = format!("migration {}", runner.job.id());
-    Class::Blocked.diagnose(at, cause, remedy).of_kind(Kind::Lock).into()
+    limit_lock(
+        runner,
+        ("the rollback is not finished, because dropping a column", needed),
+        transact,
+        |runner, known| {
+            let statements: Vec<String> = drops.into_iter().map(|(_, sql)| sql).collect();
+            trial::sufficient_for_sql(runner, &statements, known)
+        },
+    )
 }

@@ -8,10 +8,12 @@ use crate::analyse::counts;
 use crate::analyse::rehearse::{Step, place};
 use crate::cutover::{self, Outcome, Survey};
 use crate::db;
+use crate::job::deadline::Limit;
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::trial::with_margin;
 use crate::locked::long::Slow;
-use crate::locked::{self, Limit, Locked, long, trial};
+use crate::locked::{self, Locked, long, trial};
 use crate::migration::script::Action;
 use crate::runner::Runner;
 
@@ -175,8 +177,8 @@ fn try_lock(
         _ if is_tried || needed <= TIMED_ESTIMATE_MAX => {
             trial::sufficient(runner, steps, needed.max(Duration::from_millis(50)))
         }
-        NoCopy::Overtaken(filling_time) => locked::sufficient(needed.max(filling_time)),
-        NoCopy::Impossible => locked::sufficient(needed),
+        NoCopy::Overtaken(filling_time) => with_margin(needed.max(filling_time)),
+        NoCopy::Impossible => with_margin(needed),
     });
     let remedy = list_remedies(runner, steps, max_lock.as_deref(), no_copy);
     let at = place(runner.job.migration, &step.statement);

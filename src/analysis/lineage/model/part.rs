@@ -43,6 +43,14 @@ pub struct Key {
     pub needs_affinity: bool,
 }
 
+impl Key {
+    /// The key by which a row of the node finds the rows of the same table that agree with it.
+    #[must_use]
+    pub fn among_own_rows(&self) -> Self {
+        Self { from: self.to.clone(), ..self.clone() }
+    }
+}
+
 /// Whether a comparison finds two NULLs equal, as `IS` and `GROUP BY` do.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Nulls {

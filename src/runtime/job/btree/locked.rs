@@ -9,42 +9,43 @@ use crate::connection::Equipment;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::job::Job;
-use crate::job::deadline::{Limit, Timer};
-use crate::job::error::{Result, RunError};
+use crate::job::deadline::{Timer, limit_lock};
+use crate::job::error::Result;
 use crate::job::trial::{self, Trial};
 
 const WHAT: &str = "time an index";
 
-/// What `CREATE INDEX` takes for each row and for each byte of its table, about.
-const NANOSECONDS_PER_ROW: u64 = 2000;
-const NANOSECONDS_PER_BYTE: u64 = 2;
+/// About how many seconds `CREATE INDEX` holds the lock for a table of this size, if its expressions are cheap.
+pub fn statement_seconds(rows: f64, bytes: f64) -> f64 {
+    rows * 2.2e-6 + bytes * 1e-9
+}
 
-/// How long the statement of `index` would hold the lock, if its expressions are cheap.
+/// The same for the table of `index`.
+#[expect(clippy::cast_precision_loss, reason = "an estimate")]
 pub fn estimate_statement(conn: &Connection, index: &NewIndex) -> Result<Duration, DbError> {
     let table = super::schema::Object::existing(conn, &index.table)?.name;
     let rows = db::count_rows(conn, &format!("main.{}", ident(&table)))?;
     let bytes = db::size::guessed(conn, &table)?;
-    Ok(Duration::from_nanos(rows * NANOSECONDS_PER_ROW + bytes * NANOSECONDS_PER_BYTE))
+    Ok(Duration::from_secs_f64(statement_seconds(rows as f64, bytes as f64)))
 }
 
-/// Has `transact` build `index` by its statement, under the timer that it gets. The lock was announced by its `estimate`.
-///
-/// # Errors
-/// [`RunError::Blocked`] with a `--max-lock` that suffices, if the time has run out.
+/// Has `transact` build `index` by its statement, within the [limit](limit_lock) of its `estimate`.
 pub fn limit_statement<'a, T>(
     job: &mut Job<'a>,
     index: &NewIndex,
     estimate: Duration,
     transact: impl FnOnce(&mut Job<'a>, &Timer) -> Result<T>,
 ) -> Result<T> {
-    let timer = Timer::new(Limit::given_or_announced(job, estimate), &job.db);
-    match transact(job, &timer) {
-        Err(_) if timer.has_run_out() => Err(refuse_overrun(job, index, timer.limit())),
-        done => done,
-    }
+    // A cut-over builds an index under a name that the user does not know.
+    let doing = if index.name.starts_with("_dotfill") {
+        "building an index".to_owned()
+    } else {
+        format!("building index {}", ident(&index.name))
+    };
+    limit_lock(job, (&doing, estimate), transact, |job, known| find_max_lock(job, index, known))
 }
 
-fn refuse_overrun(job: &mut Job<'_>, index: &NewIndex, limit: Limit) -> RunError {
+fn find_max_lock(job: &mut Job<'_>, index: &NewIndex, known: Duration) -> String {
     let equipment = Equipment { functions: job.options.functions.clone(), ..Equipment::default() };
     let define = &|live: &Connection, empty: &Connection| {
         equipment.equip(empty)?;
@@ -52,17 +53,5 @@ fn refuse_overrun(job: &mut Job<'_>, index: &NewIndex, limit: Limit) -> RunError
         db::absent::imitate(empty, &table).doing(WHAT)
     };
     let run = &|conn: &Connection| conn.execute_batch(&index.sql).doing(WHAT);
-    let max_lock = trial::sufficient(job, Some(Trial { define, run }), limit.time());
-    // A cut-over builds an index under a name that the user does not know.
-    let is_internal = index.name.starts_with("_dotfill");
-    let named =
-        if is_internal { "an index".to_owned() } else { format!("index {}", ident(&index.name)) };
-    RunError::Blocked {
-        at: format!("migration {}", job.id()),
-        problem: format!(
-            "building {named} in one transaction blocks other writers for over {} ms, and was rolled back; allow the pause with \
-             --max-lock {max_lock}",
-            limit.time().as_millis()
-        ),
-    }
+    trial::sufficient(job, Some(Trial { define, run }), known)
 }

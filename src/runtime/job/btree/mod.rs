@@ -45,12 +45,12 @@ pub mod twin;
 mod value_guard;
 mod write_log;
 
-pub use batch::transact;
+pub use batch::{Budget, transact};
 pub(crate) use build::prefers_online;
 pub use build::{build, build_recorded, takes_online_way};
 pub use existing::{ExistingIndex, Judgement, are_sound, judge_existing};
 pub use holder::{forget, is_building, is_recording_writes};
-pub use locked::{estimate_statement, limit_statement};
+pub use locked::{estimate_statement, limit_statement, statement_seconds};
 pub use remove::{
     LargeIndexes, abandon, drop_index, drop_table, drop_table_after, drop_tables, finish_drops,
     free_most_rows,

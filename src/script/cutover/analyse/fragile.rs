@@ -16,9 +16,9 @@ use super::matching::{KeySearch, filter};
 use super::plan::{CopyPlan, Plan};
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Range, Splitter, Sql, Table};
+use crate::job::deadline;
 use crate::lineage::index_types::{SourceId, StepId};
 use crate::lineage::{Anchor, Node, Reach};
-use crate::locked::deadline;
 use crate::warning::Concern;
 
 /// The last round cannot compute so many rows again within its time.

@@ -23,7 +23,7 @@ use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::job::throttle::SystemClock;
-use crate::locked;
+use crate::job::trial::with_margin;
 use crate::runner::Runner;
 
 /// How long the slices of one check may take in a round, and those of all checks under the lock.
@@ -199,7 +199,7 @@ impl<'c> Checker<'c> {
             let remedy = format!(
                 "allow a pause of the application's writes with --max-lock {}, or repeat the command while the \
                  application writes nothing",
-                locked::sufficient(self.whole_time.max(time))
+                with_margin(self.whole_time.max(time))
             );
             let blocked = Class::Blocked.diagnose(at, cause, remedy);
             return Err(blocked.of_kind(Kind::Lock).with_effect(Effect::Unchanged).into());

@@ -256,8 +256,7 @@ fn affects_more_rows(
             Dependents::Values(sql) => format!("({sql})"),
         };
         let source = &plan.sources[node.source];
-        let own = |key: &Key| Key { from: key.to.clone(), ..key.clone() };
-        let keys: Vec<Key> = node.keys.iter().map(own).collect();
+        let keys: Vec<Key> = node.keys.iter().map(Key::among_own_rows).collect();
         let table = format!("main.{}", source.table.sql());
         let group = matching(&table, source, &keys, Direction::Forward, &image);
         let loads_group = node.leading.is_none() && !node.only_first;

@@ -251,9 +251,8 @@ impl<'p> SourceLog<'p> {
     /// The condition that an image may be of the first or the last witness of its key: the table has none that is unwritten.
     fn lacks_witness(&self, node: &Node, last: i64) -> String {
         let (name, id, table) = (&self.name, self.id, &self.source.table);
-        let own = |key: &Key| Key { from: key.to.clone(), ..key.clone() };
-        let (values, on) =
-            compared(&node.keys.iter().map(own).collect::<Vec<_>>(), Direction::Forward);
+        let keys: Vec<Key> = node.keys.iter().map(Key::among_own_rows).collect();
+        let (values, on) = compared(&keys, Direction::Forward);
         let (key, table, filter) = (table.scan.columns(), table.sql(), filter(node, "+"));
         format!(
             "{id} IN (SELECT _dotfill_image FROM (SELECT {id} AS _dotfill_image, {values} FROM main.{name} WHERE {id} <= {last}) \
@@ -271,7 +270,7 @@ impl<'p> SourceLog<'p> {
         find: Finder<'_>,
     ) -> Result<String, DbError> {
         let (name, id, table) = (&self.name, self.id, format!("main.{}", self.source.table.sql()));
-        let own = |key: &Key| Key { from: key.to.clone(), is_null_equal: false, ..key.clone() };
+        let own = |key: &Key| Key { is_null_equal: false, ..key.among_own_rows() };
         let keys: Vec<Key> = node.keys.iter().map(own).collect();
         let ((values, on), rowid) =
             (compared(&keys, Direction::Forward), self.source.table.scan.columns());

@@ -18,7 +18,7 @@ use crate::db::{self, DbError, Table};
 use crate::job::Job;
 use crate::job::diagnosis::{Class, Kind};
 use crate::job::error::Result;
-use crate::locked;
+use crate::job::trial::with_margin;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::rollback::long_drop::{drop_within_limit, estimate_drop};
@@ -76,7 +76,7 @@ fn allow_lock(job: &Job<'_>, needed: Duration, why: &str) -> Result<()> {
     let cause =
         format!("the rollback alters a replicated table while other writers wait, because {why}");
     if job.options.sql.binds_every_lock() && needed > limit.saturating_mul(4) {
-        let remedy = format!("allow the pause with --max-lock {}", locked::sufficient(needed));
+        let remedy = format!("allow the pause with --max-lock {}", with_margin(needed));
         let blocked = Class::Blocked.diagnose(format!("migration {}", job.id()), cause, remedy);
         return Err(blocked.of_kind(Kind::Lock).into());
     }

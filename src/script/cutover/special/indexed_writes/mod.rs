@@ -15,9 +15,9 @@ use rusqlite::Connection;
 pub(crate) use self::matching::find;
 use crate::cutover::setback::Setback;
 use crate::db::DbError;
+use crate::job::deadline;
 use crate::job::error::Result;
 use crate::lineage::index_types::StepId;
-use crate::locked::deadline;
 
 /// The statements on large tables that the switch runs as they are written.
 #[derive(Clone, Debug, Default)]
