@@ -74,6 +74,11 @@ fn in_a_new_table() {
 }
 
 #[test]
+fn in_a_spatial_index() {
+    check(Route::Spatial);
+}
+
+#[test]
 fn with_a_postponed_index() {
     check(Route::PostponedIndex);
 }

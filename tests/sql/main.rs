@@ -46,6 +46,7 @@ mod a_search_index_leaves_its_namesakes;
 mod a_session_of_the_application_survives;
 mod a_shortcut_changes_no_row;
 mod a_slice_has_what_its_rows_read;
+mod a_spatial_index_is_built_aside;
 mod a_switch_keeps_writes_without_triggers;
 mod a_table_is_rebuilt_online;
 mod a_write_counts_before_or_after_the_file;

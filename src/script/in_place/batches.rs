@@ -10,7 +10,7 @@ use super::stale::conflicts::list_contested;
 use super::verify::verifying;
 use super::walk::walk;
 use super::write::{Source, Writer};
-use super::{staged, stragglers};
+use super::{spatial, staged, stragglers};
 use crate::analyse::constants::constants;
 use crate::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
 use crate::analyse::{Batched, Reads, Refusal, Verb, analyse};
@@ -55,7 +55,7 @@ pub(crate) fn run(
     let reading = Reading::new(runner);
     let catches_up = runner.ledger.own_fill().is_some();
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
-        if is_whole {
+        if spatial::fill(runner, writer, &reading)? || is_whole {
             staged::run(runner, writer, &reading)
         } else {
             walk_or_stage(runner, writer, &reading, walk)

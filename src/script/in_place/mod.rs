@@ -31,6 +31,7 @@ pub(crate) mod rebuild;
 pub(crate) mod recheck;
 pub(crate) mod rewrites;
 mod scanning;
+mod spatial;
 pub(crate) mod staged;
 pub(crate) mod stale;
 pub(crate) mod store;

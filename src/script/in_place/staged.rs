@@ -75,6 +75,20 @@ impl Spill {
         proposals.is_inexact = false;
         Ok(())
     }
+
+    /// Shows the frames to `visit` for as long as it returns true. Returns whether it has accepted all of them.
+    pub(super) fn read(self, visit: &mut dyn FnMut(&Proposals) -> Result<bool>) -> Result<bool> {
+        let failed = |error: io::Error| failed(&self.folder, error);
+        let (file, mut offset) = (self.file.finish().map_err(failed)?, 0);
+        for (_, bytes) in self.frames {
+            let proposals = file.map_from(offset).map_err(failed)?.get(..bytes).and_then(decode);
+            if !visit(&proposals.ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?)? {
+                return Ok(false);
+            }
+            offset += bytes as u64;
+        }
+        Ok(true)
+    }
 }
 
 fn failed(folder: &Path, source: io::Error) -> DbError {
@@ -196,11 +210,11 @@ pub(super) fn read_frame(
 }
 
 /// What evaluating a whole statement gives.
-struct Evaluated {
-    spill: Spill,
+pub(super) struct Evaluated {
+    pub spill: Spill,
     /// The last notes in its snapshot: of the driver, and of the other tables.
-    seen: (i64, i64),
-    failures: Vec<(Key, String)>,
+    pub seen: (i64, i64),
+    pub failures: Vec<(Key, String)>,
 }
 
 /// Evaluates the statement and stores its proposals; after a walk, only for the rows that it has not visited.
@@ -312,7 +326,8 @@ pub(super) fn copy_in(
     Ok(first)
 }
 
-fn evaluate(
+/// Evaluates the statement in the snapshot of `conn`.
+pub(super) fn evaluate(
     conn: &Connection,
     (writer, marks): (&Writer<'_>, &[RowStates]),
     (db, mut scans): (&Path, bool),

@@ -1,8 +1,9 @@
-//! Removes what a stopped bulk fill of an earlier release has in the database beside the application's table.
+//! Removes what a fill has built beside the application's table.
 //!
-//! `_dotfill_fill_<n>` is the twin of that table. `_dotfill_fill_<n>_gone_<i>` are logs, and the triggers that fill them
-//! have names that begin alike. While [`Ledger::void_after`] is set, the later records of the undo log describe the twin.
-//! A fill cannot be continued, so whoever finds these objects removes them.
+//! `_dotfill_fill_<n>_<suffix>` become the inner tables of an R-Tree (`in_place/spatial.rs`). In the bulk fill of an
+//! earlier release, `_dotfill_fill_<n>` is the twin of the application's table. `_dotfill_fill_<n>_gone_<i>` are its
+//! logs, and the triggers that fill them have names that begin alike. While [`Ledger::void_after`] is set, the later
+//! records of the undo log describe the twin. Neither fill can be continued, so whoever finds these objects removes them.
 
 use rusqlite::Connection;
 
@@ -20,7 +21,12 @@ fn twin(ledger: &Ledger) -> String {
     format!("_dotfill_fill_{}", ledger.n)
 }
 
-/// The twin and the logs, where they exist.
+/// The name of the table that is built in place of the inner table with this `suffix`.
+pub(crate) fn inner_table(ledger: &Ledger, suffix: &str) -> String {
+    format!("{}_{suffix}", twin(ledger))
+}
+
+/// Those of the tables that exist.
 fn list_tables(conn: &Connection, ledger: &Ledger) -> Result<Vec<String>, DbError> {
     let twin = twin(ledger);
     let mut tables = Objects::tables(conn).prefixed(&format!("{twin}_")).names()?;

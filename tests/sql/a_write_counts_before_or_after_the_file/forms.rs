@@ -12,6 +12,8 @@ pub enum Route {
     Edits,
     Whole,
     NewTable,
+    /// An R-Tree that is built aside.
+    Spatial,
     PostponedIndex,
     Purge,
     /// Several statements, one after another.
@@ -37,7 +39,7 @@ pub struct Form {
 impl Route {
     /// Whether it is taken only for several thousand rows.
     pub fn needs_large_table(self) -> bool {
-        matches!(self, Self::Edits | Self::PostponedIndex | Self::Shortcut)
+        matches!(self, Self::Edits | Self::PostponedIndex | Self::Shortcut | Self::Spatial)
     }
 
     /// Whether no flag asks for it.
@@ -199,6 +201,8 @@ pub const FORMS: &[Form] = &[
         "INSERT OR IGNORE INTO summary SELECT id, thread, kind, likes % 2, NULL FROM posts",
     )
     .adding(SUMMARY_OF_TWO_KEYS),
+    Form::new(Route::Spatial, "INSERT INTO mirror SELECT id, day, day + 1, thread, kind, likes, NULL FROM posts")
+        .adding("CREATE VIRTUAL TABLE mirror USING rtree(post, first, last, +thread, +kind, +likes, +memo);"),
     Form::new(
         Route::PostponedIndex,
         "CREATE INDEX posts_by_weight ON posts (weight); UPDATE posts SET weight = likes * day",

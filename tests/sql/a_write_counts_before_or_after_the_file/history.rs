@@ -78,6 +78,7 @@ impl Observer {
                 Route::PostponedIndex | Route::OwnFill | Route::Rebuild | Route::Shortcut => {
                     commits(route) > 0
                 }
+                Route::Spatial => commits(Route::Batches) > 8 && commits(Route::Whole) > 0,
                 Route::Edits => has_edits,
                 Route::Statements => self.statements.len() > 1 && commits(Route::Purge) == 0,
                 Route::CutOver | Route::ChosenCutOver => true,
