@@ -131,6 +131,26 @@ fn a_table_may_be_emptied_or_get_values_that_nothing_reads() {
     assert_eq!(scene.read("SELECT count(at) FROM f('new') JOIN t ON id = f.rowid"), "51");
 }
 
+/// The index of [`own`], with this `value` of each `note`.
+fn indexing(value: &str) -> String {
+    own()
+        .replace("new.note", &value.replace("note", "new.note"))
+        .replace("id, note FROM", &format!("id, {value} FROM"))
+}
+
+#[test]
+fn an_entry_may_be_any_deterministic_expression() {
+    for value in
+        ["substr(note, 2, 6)", "json_extract(json_array(note), '$[0]')", "date(length(note))"]
+    {
+        check(2, &indexing(value), UPDATE);
+    }
+    let scene = scene(&indexing("abs(-9223372036854775807 - (note = 'new 77'))"), UPDATE);
+    let before = state(&scene.db);
+    scene.fails(&["integer overflow"]);
+    assert!(state(&scene.db).1 == before.1);
+}
+
 #[test]
 fn anything_else_names_its_reason() {
     let (unusual, indirect) = ("not known to keep one entry", "only a plain UPDATE");
@@ -138,6 +158,7 @@ fn anything_else_names_its_reason() {
     let after = |sql: &str| format!("{UPDATE} {sql}");
     for (schema, sql, why) in [
         (own() + "DROP TRIGGER added", UPDATE, unusual),
+        (indexing("note || strftime('%Y', 'now')"), UPDATE, unusual),
         (own().replace("UPDATE ON", "UPDATE OF n ON"), "DELETE FROM t WHERE n", unusual),
         (own().replace("UPDATE ON t", "UPDATE ON t WHEN old.note <> new.note"), UPDATE, unusual),
         (own().replace("DELETE ON t", "DELETE ON t WHEN old.n"), UPDATE, unusual),

@@ -232,7 +232,8 @@ impl<'a> FileTracer<'a> {
             ..StatementState::default()
         };
         if let Some(triggers) = &self.initial_triggers {
-            initial.refills = find_refills(&self.catalog, &initial, self.steps, triggers)?;
+            initial.refills =
+                find_refills((&self.catalog, &self.functions), &initial, self.steps, triggers)?;
         }
         let mut statement = match self.try_trace(&initial) {
             Ok(traced) => traced,

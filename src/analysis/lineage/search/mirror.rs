@@ -6,8 +6,8 @@
 //! | delete | the command `'delete'` with the old values; or `DELETE`, `BEFORE` | `DELETE` |
 //! | update | remove the entry in that way, then add it | the same; or `UPDATE` or `REPLACE` it, `AFTER` |
 //!
-//! For external content, the values must be the columns of the same names. Otherwise they may also
-//! use constants, operators and a few functions. `UPDATE OF` must name every indexed column, and a
+//! For external content, the values must be the columns of the same names. Otherwise they may be any
+//! deterministic expressions. `UPDATE OF` must name every indexed column, and a
 //! `WHEN` must compare each of them, as in `OLD.body IS NOT NEW.body OR ..`.
 
 use std::collections::BTreeSet;
@@ -24,10 +24,6 @@ use super::triggers::{
 use crate::db::quote::list;
 use crate::db::{Affinity, ROWID};
 use crate::migration::script::ParsedSql;
-
-/// The functions in the value of an entry. They never fail, and do not read the time.
-const FUNCTIONS: [&str; 9] =
-    ["cast", "coalesce", "ifnull", "lower", "ltrim", "replace", "rtrim", "trim", "upper"];
 
 /// The entry of a row, as SQL over that row.
 #[derive(Clone, PartialEq, Eq)]
@@ -194,15 +190,10 @@ impl Pair<'_> {
     /// Whether `entry` has the row's rowid and a value for each column, which only a change of `watched` columns can change.
     fn is_complete(&self, entry: &Entry, watched: &BTreeSet<usize>) -> bool {
         let rowid = self.shape.rowid();
-        let is_stable = |(_, sql): &(String, String)| {
-            let sql = ParsedSql::new(sql.as_str());
-            sql.calls().iter().all(|call| FUNCTIONS.contains(&call.name.as_str()))
-        };
         let names: BTreeSet<_> =
             self.search.columns.iter().map(|name| name.to_ascii_lowercase()).collect();
         rowid.is_some_and(|at| self.columns[at].as_ref() == Some(&entry.rowid))
             && entry.values.iter().map(|(name, _)| name).eq(&names)
-            && entry.values.iter().all(is_stable)
             && self.columns_of(entry).all(|at| watched.contains(&at) || rowid == Some(at))
     }
 

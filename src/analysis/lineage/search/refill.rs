@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use rusqlite::Connection;
 
-use super::super::context::{Catalog, StatementState};
+use super::super::context::{Catalog, Functions, StatementState};
 use super::super::model::{Event, Kind, Trigger};
 use super::mirror::{Entry, Pair};
 use super::table::Search;
@@ -82,7 +82,7 @@ impl Triggers {
 
 /// The refills for a `statement` of `steps`, before which the schema had the `initial` triggers.
 pub(crate) fn find_refills(
-    catalog: &Catalog<'_>,
+    (catalog, functions): (&Catalog<'_>, &Functions),
     statement: &StatementState<'_>,
     steps: &[Step],
     initial: &Triggers,
@@ -119,6 +119,8 @@ pub(crate) fn find_refills(
             || steps.iter().any(|step| changes_triggers(step, &object.name, &names))
         {
             Err(CHANGED_TRIGGERS)
+        } else if triggers.iter().any(|sql| functions.calls_random_or_clock(sql)) {
+            Err(OTHER_TRIGGERS)
         } else if is_plain_write(
             &statement.sql,
             &catalog.definition("table", table_name)?.unwrap_or_default(),
