@@ -146,23 +146,41 @@ fn every_remedy_of_a_file_that_needs_the_lock_gives_the_plain_rows() {
     assert!(followed > 0);
 }
 
+/// Expects `plan` to warn of `sql`, and a run beside a writer to give up for this `cause` before it has copied the table.
+fn check_stops_early(rows: u64, sql: &str, cause: &str) {
+    let program = with_rows(rows, sql);
+    let planned = program.ends(6, "plan m.sql --json --deny concurrent-write,costly-write");
+    planned.says(&["cannot catch up"]);
+    let pages = || program.ask("PRAGMA page_count").parse::<u64>().unwrap();
+    let before = pages();
+    let ended = run_beside(&program, Application::Writes, "--max-lock 0s --json");
+    assert_eq!(ended.code, 6, "{ended:?}");
+    ended.says(&["cannot catch up", cause]);
+    // The smallest table has 45 pages, and dotfill's own tables take some.
+    assert!(pages() < before + before / 4 + 30, "{before} pages, and now {}", pages());
+    assert_eq!(run_beside(&program, Application::Idles, "--max-lock 0s").code, 0, "{sql}");
+    assert_plain_result(&program, sql);
+}
+
 #[test]
 fn a_run_that_cannot_catch_up_is_announced_and_stops_before_its_copy() {
-    let whole = "UPDATE t SET note = (SELECT sum(n) FROM t)";
-    let by_one_row = "UPDATE t SET note = (SELECT n FROM t WHERE id = 143)";
-    for sql in [whole, by_one_row] {
-        let program = with_rows(12_000, sql);
-        let planned = program.ends(6, "plan m.sql --json --deny concurrent-write,costly-write");
-        planned.says(&["cannot catch up"]);
-        let pages = || program.ask("PRAGMA page_count").parse::<u64>().unwrap();
-        let before = pages();
-        let ended = run_beside(&program, Application::Writes, "--max-lock 0s");
-        assert!(ended.code == 6 && ended.text.contains("cannot catch up"), "{ended:?}");
-        // The table has 45 pages, and dotfill's own tables take some.
-        assert!(pages() < before + 40, "{before} pages, and now {}", pages());
-        assert_eq!(run_beside(&program, Application::Idles, "--max-lock 0s").code, 0, "{sql}");
-        assert_plain_result(&program, sql);
-    }
+    check_stops_early(12_000, "UPDATE t SET note = (SELECT sum(n) FROM t)", "");
+    check_stops_early(12_000, "UPDATE t SET note = (SELECT n FROM t WHERE id = 143)", "");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_large_group_that_keeps_changing_stops_the_run_before_its_copy() {
+    let sql = "UPDATE t SET note = total FROM (SELECT note, sum(n) AS total FROM t GROUP BY note) AS s WHERE s.note = t.note";
+    check_stops_early(200_000, sql, "compute over 10000 rows again");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_slow_guard_whose_rows_keep_changing_stops_the_run_before_its_copy() {
+    let sql = "CREATE TEMP TABLE guard (ok CHECK (ok));
+        INSERT INTO guard SELECT sum(length(printf('%.2000c', n))) > 10 FROM t WHERE n > 0; UPDATE t SET n = n + 1";
+    check_stops_early(150_000, sql, "only many rows together");
 }
 
 #[test]

@@ -203,6 +203,27 @@ fn an_index_that_its_statement_builds_is_rolled_back_at_the_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_column_that_a_rollback_drops_returns_at_the_limit() {
+    // The rows do not store these columns yet, so the drop writes a hundred times the size of the table.
+    let columns = (0..1000).map(|n| format!(", c{n}")).collect::<Vec<_>>().concat();
+    let program = Program::new(&format!(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t SELECT value FROM generate_series(1, 400000);
+         PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = 'CREATE TABLE t (id INTEGER PRIMARY KEY{columns})'"
+    ));
+    program.write("m.sql", "ALTER TABLE t ADD x");
+    program.ends(0, "run m.sql --in-place");
+    let ended = program.ends(6, "rollback m --max-lock 250ms");
+    ended.says(&["the rollback is not finished", "dropping a column"]);
+    let state = "SELECT count(*), (SELECT count(*) FROM pragma_table_info('t')) FROM t";
+    assert_eq!(program.ask(state), "400000|1002");
+    program.ask("DELETE FROM t WHERE id > 3");
+    let (_, advice) = ended.text.rsplit_once("--max-lock").unwrap();
+    program.ends(0, &format!("rollback m --max-lock {advice}"));
+    assert_eq!(program.ask(state), "3|1001");
+}
+
+#[test]
 fn a_locked_update_with_an_undo_log_keeps_its_plan_and_is_rolled_back() {
     let schema = "CREATE TABLE e (id TEXT PRIMARY KEY, n); CREATE TABLE counted (n);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2000)
