@@ -190,7 +190,8 @@ fn quoted_json<'d>(
     schema: impl Iterator<Item = &'d Definition>,
     steps: &[Step],
 ) -> Vec<(usize, Mismatch)> {
-    if !nested_json::differs_in(application.assumed_version()) {
+    let writes_rows = steps.iter().any(|step| step.statement.action == Action::Rows);
+    if !writes_rows || !nested_json::differs_in(application.assumed_version()) {
         return Vec::new();
     }
     let differs = |sql: &ParsedSql| nested_json::with_json_calls(sql).is_some();
@@ -263,9 +264,10 @@ fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
     };
     let indexes = schema.iter().filter(|one| one.kind == "index");
     match &step.statement.action {
-        Action::Schema(Ddl::Create { kind, name }) if step.is_effective => {
-            indexes.filter(|index| index.is(kind, name)).map(built).collect()
+        Action::Schema(Ddl::Create { kind, name }) if step.is_effective && kind == "index" => {
+            schema.iter().rfind(|one| one.is(kind, name)).into_iter().map(built).collect()
         }
+        Action::Schema(Ddl::Create { .. }) if step.is_effective => Vec::new(),
         // A large table loses a column by being copied.
         Action::Schema(Ddl::DropColumn { table, .. }) => vec![copy_of(table)],
         Action::Afterwards(Upkeep::Reindex) => {
@@ -345,7 +347,7 @@ fn misspelt_index_column(
     let Some(Ddl::Create { kind, name }) = step.ddl().filter(|_| step.is_effective) else {
         return Ok(None);
     };
-    let index = schema.iter().find(|one| kind == "index" && one.is(kind, name));
+    let index = (kind == "index").then(|| schema.iter().rfind(|one| one.is(kind, name))).flatten();
     let Some(Definition { sql, .. }) = index else { return Ok(None) };
     let terms = CreateIndex::parse(sql).map_or_default(|index| index.terms);
     let what = "read the columns of an index";

@@ -99,6 +99,25 @@ fn a_folder_does_not_read_its_schema_again_for_each_file() {
 }
 
 #[test]
+fn empty_tables_do_not_end_the_short_way_of_a_folder() {
+    let program =
+        Program::new("PRAGMA page_size = 65536; PRAGMA journal_mode = WAL; CREATE TABLE base (x)");
+    std::fs::create_dir(program.path("folder")).unwrap();
+    // The tables and their indexes take 13 MB, and the second command begins at 10 MB.
+    for files in [0..75, 75..100] {
+        for n in files {
+            program.write(
+                &format!("folder/{n:03}_table.sql"),
+                &format!("CREATE TABLE t{n} (a UNIQUE)"),
+            );
+        }
+        program.ends(0, "run folder --max-lock 1m");
+    }
+    let short = "SELECT count(*) FROM _dotfill_scripts WHERE state ->> '$.way.reason' = 'the database is small'";
+    assert_eq!(program.ask(short), "100");
+}
+
+#[test]
 fn a_proof_reads_a_document_once_for_all_of_its_words() {
     let schema = format!(
         "CREATE TABLE pages (id INTEGER PRIMARY KEY, body TEXT); {} INSERT INTO pages SELECT x, iif(x > 8, 'short',

@@ -3,6 +3,9 @@
 //!
 //! Nothing is cached: each query sees the schema of the connection's current transaction.
 
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+
 use rusqlite::{Connection, Row, params_from_iter};
 
 use super::quote::{ident, text};
@@ -33,11 +36,24 @@ pub fn absence_condition(name: &str) -> String {
     format!("NOT EXISTS (SELECT 1 FROM sqlite_master WHERE name = {})", text(name))
 }
 
-/// The definition of one of dotfill's tables. Those are among the newest objects, so it looks there first.
+/// The definition of one of dotfill's tables. Every file asks for these many times, so a scan of the schema is the last
+/// resort: it first looks at the row that last had such a name, and then asks `SQLite` whether there is such a table.
 pub fn own_definition(conn: &Connection, table: &str) -> Result<Option<String>, DbError> {
-    let sql = "SELECT sql FROM main.sqlite_schema WHERE name = ?1 COLLATE NOCASE AND type = 'table' \
-               ORDER BY rowid DESC";
-    conn.first(WHAT, sql, [table], |row| row.get(0))
+    static LAST_ROWIDS: [AtomicI64; 256] = [const { AtomicI64::new(0) }; 256];
+    let last = &LAST_ROWIDS[usize::from(table.bytes().fold(0, u8::wrapping_add))];
+    let find = |rows: &str, rowid: i64| {
+        let sql = format!(
+            "SELECT rowid, sql FROM main.sqlite_schema WHERE {rows} AND name = ?2 COLLATE NOCASE AND type = 'table' \
+             ORDER BY rowid DESC"
+        );
+        conn.first(WHAT, &sql, (rowid, table), |row| <(i64, String)>::try_from(row))
+    };
+    // This query also makes `SQLite` notice a change of the schema by another connection.
+    let mut found = find("rowid = ?1", last.load(Relaxed))?;
+    if found.is_none() && conn.table_exists(Some("main"), table).doing(WHAT)? {
+        found = find("rowid >= ?1", i64::MIN)?.inspect(|(rowid, _)| last.store(*rowid, Relaxed));
+    }
+    Ok(found.map(|(_, sql)| sql))
 }
 
 /// Has `SQLite` parse the schema after an edit. Fails if a definition is malformed.
@@ -307,6 +323,24 @@ fn lossy_text(row: &Row<'_>, column: usize) -> rusqlite::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_own_table_is_found_as_another_connection_has_left_it()
+    -> Result<(), Box<dyn std::error::Error>> {
+        let open = || Connection::open("file:/own_tables?vfs=memdb");
+        let (conn, other) = (open()?, open()?);
+        for (change, column) in [
+            ("CREATE TABLE t (a)", None),
+            ("CREATE TABLE _dotfill_x (a)", Some("a")),
+            ("DROP TABLE _dotfill_x; CREATE TABLE u (a); CREATE TABLE _dotfill_x (b)", Some("b")),
+            ("ALTER TABLE _dotfill_x RENAME TO v", None),
+        ] {
+            other.execute_batch(change)?;
+            let wanted = column.map(|column| format!("CREATE TABLE _dotfill_x ({column})"));
+            assert_eq!(own_definition(&conn, "_dotfill_x")?, wanted);
+        }
+        Ok(())
+    }
 
     #[test]
     fn a_query_selects_by_kind_name_table_and_text() -> Result<(), Box<dyn std::error::Error>> {

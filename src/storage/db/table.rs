@@ -391,7 +391,9 @@ pub fn spelled_column(
 
 /// Whether a table of exactly that name exists.
 pub fn has_table(conn: &Connection, name: &str) -> Result<bool, DbError> {
-    // Most questions are about dotfill's tables, which are among the newest.
+    if name.starts_with("_dotfill_") {
+        return Ok(super::schema::own_definition(conn, name)?.is_some());
+    }
     let sql = "SELECT 1 FROM sqlite_schema WHERE name = ?1 AND type = 'table' ORDER BY rowid DESC";
     conn.has("look for a table", sql, [name])
 }
@@ -532,6 +534,9 @@ fn read_columns(
 
 /// The statement that made the `table`, `view` or `trigger` of that name, if there is one.
 pub fn definition(conn: &Connection, kind: &str, name: &str) -> Result<Option<String>, DbError> {
+    if kind == "table" && name.starts_with("_dotfill_") {
+        return super::schema::own_definition(conn, name);
+    }
     let sql = "SELECT sql FROM sqlite_schema WHERE type = lower(?1) AND name = ?2 COLLATE NOCASE";
     conn.first("read the schema", sql, [kind, name], |row| row.get(0))
 }

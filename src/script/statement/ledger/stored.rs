@@ -365,20 +365,24 @@ impl Ledger {
             return Ok(Vec::new());
         }
         let (what, path) = ("read the state of SQL files", conn.path().unwrap_or_default());
-        let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
         let is_later = format!(
             "state ->> 'version' > {VERSION} OR state ->> '$.cutover.version' > {} \
              OR state ->> '$.way_back.version' > {}",
             cutover::VERSION,
             way_back::VERSION
         );
-        if conn.has(what, &format!("{sql} AND ({is_later})"), [value])? {
+        let sql = format!(
+            "SELECT n, migration, state, ({is_later}) IS TRUE FROM _dotfill_scripts WHERE {condition}"
+        );
+        let rows = conn.all(what, &sql, [value], |row| {
+            let stored = if row.get(3)? { None } else { Some(db::json_column(row, 2)?) };
+            let (number, id) = (row.get(0)?, row.get(1)?);
+            Ok(stored.map(|stored| (number, id, stored)))
+        })?;
+        let Some(rows) = rows.into_iter().collect::<Option<Vec<(i64, String, Stored)>>>() else {
             let problem = "a later release of dotfill has run a SQL file on it";
             return Err(DbError::unusable(path, problem, "upgrade dotfill"));
-        }
-        let rows: Vec<(i64, String, Stored)> = conn.all(what, &sql, [value], |row| {
-            Ok((row.get(0)?, row.get(1)?, db::json_column(row, 2)?))
-        })?;
+        };
         let convert = |(number, id, stored): (i64, String, Stored)| match stored.into_ledger(number)
         {
             Ok(ledger) => Ok((id, ledger)),

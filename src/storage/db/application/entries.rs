@@ -57,7 +57,7 @@ pub fn differing(
     schema: &[Definition],
     written: &Written,
 ) -> Result<Vec<(String, Cause)>, DbError> {
-    let table = schema.iter().find(|one| one.is("table", &written.table));
+    let table = schema.iter().rfind(|one| one.is("table", &written.table));
     let Some(table) = table else {
         return Ok(Vec::new());
     };

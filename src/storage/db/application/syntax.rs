@@ -116,8 +116,8 @@ pub fn unreadable<'d>(
     }
     let built_in = built_in_functions(conn)?;
     let newest = |definition: &'d Definition| {
-        let earlier = before.iter().find(|one| one.is(&definition.kind, &definition.name));
-        let is_old = |need: &Need| earlier.is_some_and(|one| needs(one, built_in).contains(need));
+        let earlier = || before.iter().find(|one| one.is(&definition.kind, &definition.name));
+        let is_old = |need: &Need| earlier().is_some_and(|one| needs(one, built_in).contains(need));
         let mut needs = needs(definition, built_in);
         needs.retain(|need| need.version > application && !is_old(need));
         Some((definition, needs.into_iter().max_by_key(|need| need.version)?))
