@@ -56,6 +56,7 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::job::throttle::SystemClock;
 use crate::job::throttle::Tuning;
 use crate::migration::Migration;
+use crate::migration::script::Action;
 use crate::runner::log::capture;
 use crate::runner::log::orphans;
 use crate::runner::replicated::Surveys;
@@ -216,7 +217,7 @@ fn has_no_requests(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Settings::read(conn, id)?.in_force().0.is_empty())
 }
 
-/// The time limit for a transaction in a command over many databases, whose workers may also wait for a core. As in the
+/// The time limit for a transaction that only changes the schema, or whose worker may also wait for a core. As in the
 /// locked way, it applies only beside another process. It always applies if the user has set it, or outside WAL mode,
 /// where other processes cannot be seen.
 fn lock_limit(conn: &Connection, options: &RunOptions, limit: Duration) -> Result<Limit, DbError> {
@@ -406,9 +407,13 @@ impl<'s> Shared<'s> {
             }
             db::application::record(conn, sqlite)?;
         }
-        let limit = match self.judgements {
-            Some(_) => lock_limit(conn, options, limit)?,
-            None => Limit::Total(limit),
+        // If definitions alone take long, the schema is large or the machine is busy. The usual way is even slower then.
+        let mut all = files.iter().flat_map(|(file, _)| statements(file));
+        let only_defines = all.all(|statement| matches!(statement.action, Action::Schema(_)));
+        let limit = if self.judgements.is_some() || only_defines {
+            lock_limit(conn, options, limit)?
+        } else {
+            Limit::Total(limit)
         };
         let timer = Timer::new(limit, self.db);
         let applied = timer.run(conn, &options.cancel, || apply_all(conn, files, findings))?;
