@@ -3,7 +3,7 @@
 //! A command searches all rows when it starts ([`super::application`]). This module repeats that same search on the rows that an index
 //! gets later: [`ValueCheck`] for those that a build names, and [`WriteGuard`] for those that the job's statements write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -240,11 +240,17 @@ impl WriteGuard {
         (expected, mut written): (&[Definition], Vec<Written>),
         way: Writing,
     ) -> Result<Option<Self>, DbError> {
+        let of_kind =
+            |kind: &'static str| expected.iter().filter(move |object| object.kind == kind);
+        let mut tables = HashMap::<SqlName, Vec<&Definition>>::new();
+        for table in of_kind("table") {
+            tables.entry(table.name.as_str().into()).or_default().push(table);
+        }
         let is_guarded = |index: &Definition| {
-            let mut tables = expected.iter().filter(|table| table.is("table", &index.table));
-            index.kind == "index" && tables.any(|table| is_computed(table, index))
+            let namesakes = tables.get(&index.table.as_str().into());
+            namesakes.into_iter().flatten().any(|table| is_computed(table, index))
         };
-        if !expected.iter().any(is_guarded) {
+        if !of_kind("index").any(is_guarded) {
             return Ok(None);
         }
         // The evidence costs a pass over each table with such an index, which only a build is worth.
