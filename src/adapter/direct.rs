@@ -134,7 +134,13 @@ impl Session<'_> {
         let name = &current.rehearsal.migration;
         self.check_may_settle(current)?;
         let keeps_code = self.find_unrepeatable().is_some();
-        if self.open.as_ref().is_some_and(|open| !keeps_code || open.has_migration(name)) {
+        let has_own_loop = self.open.as_ref().is_some_and(|open| open.has_migration(name));
+        if has_own_loop && self.find_hindrance_to_repeat().is_some() {
+            let cause = Remedy::EachLast
+                .because("it needs the result of several loops that are still open");
+            return Err(self.start_again(self.held.len(), &cause));
+        }
+        if has_own_loop || self.open.is_some() && !keeps_code {
             return Err(self.repeat_loop());
         }
 

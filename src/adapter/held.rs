@@ -46,7 +46,7 @@ impl Session<'_> {
             || rehearsal.has_work() && self.sources.locked().next().is_some();
         let waits = may_hold
             && own_loop.as_ref().map_or(is_needed || !self.held.is_empty(), |own| {
-                own.first().is_repeatable() || own.first().is_followed
+                (own.first().is_repeatable() || own.first().is_followed) && !own.needs_lock()
             });
         if let Some(own) = own_loop {
             for one in &mut own.loops {

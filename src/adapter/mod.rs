@@ -137,7 +137,11 @@ impl Session<'_> {
 
     fn answer_without_repeat(&mut self, request: Request) -> Flow<Answer> {
         let is_loop = matches!(request, Request::Each(_));
-        match self.answer(request) {
+        let answer = self.answer(request);
+        if matches!(answer, Err(Interruption::Replay(_))) {
+            self.take_back_prefix();
+        }
+        match answer {
             Err(why) if !is_loop || self.may_loop_plainly() => self.continue_directly(why),
             answer => answer,
         }

@@ -4,8 +4,9 @@
 //! on the framework's connection after all, the adapter runs their statements there, in the current migration's transaction.
 //! An open loop of theirs ends in that transaction too.
 //!
-//! A loop that is undone needs the code of its own migration again. Of the other migrations that the framework then repeats,
-//! the adapter runs the statements that their code has offered. If that code has not returned yet, the command stops.
+//! A loop that is undone runs again without such code; see `each/rewind.rs`. If the framework repeats a loop's migration,
+//! because that one is declared repeatable, the adapter runs the statements that the code of the later ones has offered.
+//! Wherever neither is possible, the command stops.
 
 use super::cause::{Cause, FOR_AUTHOR, Remedy};
 use super::direct::{blocked, guard_sources};
@@ -32,19 +33,28 @@ impl Session<'_> {
         if matches!(interruption, Interruption::Failed(_)) {
             return interruption;
         }
-        let is_kept = |name: &String, runs_once| runs_once && !self.looping.contains(name);
-        let running = self.current.as_ref().filter(|current| current.state != State::Ended);
-        if let Some(own) = running.map(|current| &current.rehearsal)
-            && is_kept(&own.migration, own.runs_once)
-        {
-            let why = "the loop of an earlier migration has to be repeated first";
-            return describe_repeat(&own.migration, why).into();
+        if let Some(name) = self.find_hindrance_to_repeat() {
+            let why = match &interruption {
+                Interruption::Replay(cause) => &cause.why,
+                _ => "this command has to go back to the beginning of a migration with a loop",
+            };
+            return describe_repeat(name, why).into();
         }
-        for member in self.held.iter().filter(|member| is_kept(&member.name, member.runs_once)) {
+        for member in self.held.iter().filter(|member| member.runs_once) {
             let (statements, removals) = (member.statements.clone(), member.removals.clone());
             self.finished.insert(member.name.clone(), FinishedCode { statements, removals });
         }
         interruption
+    }
+
+    /// The first migration whose code must not run again, and whose statements cannot take the place of that code: it has a
+    /// loop, or has not returned yet.
+    pub(super) fn find_hindrance_to_repeat(&self) -> Option<&str> {
+        let has_only_statements = |name: &str| {
+            !self.looping.contains(name)
+                && self.held.iter().any(|member| member.name == name && !self.is_prefix(member))
+        };
+        self.list_unrepeatable().find(|name| !has_only_statements(name))
     }
 
     /// Whether the migration `name`, a held or the current one, is not declared repeatable.
@@ -55,8 +65,9 @@ impl Session<'_> {
     /// Whether the open loop can end, and the held migrations can run, in the current migration's transaction.
     pub(super) fn can_replay_after_loop(&self) -> bool {
         let has_transaction = self.current.as_ref().is_some_and(|current| !current.autocommits);
+        let may_end_several = self.find_hindrance_to_repeat().is_some();
         has_transaction
-            && self.open.as_ref().is_some_and(|open| !open.has_several())
+            && self.open.as_ref().is_some_and(|open| may_end_several || !open.has_several())
             && self.can_replay()
     }
 

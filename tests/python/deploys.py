@@ -44,7 +44,7 @@ class Deploys(Instances, Loops):
             cls.test_two_loops_part_if_the_first_would_see_what_the_second_writes = None
             cls.test_two_loops_end_before_a_plain_loop = None
             cls.test_two_loops_stop_a_drop_if_the_second_cannot_be_undone = None
-            cls.QUICK_LOOPS = (("creates once", "twice"),)
+            cls.QUICK_LOOPS = (("creates once", "twice"), ("creates once, declared", "twice"), ("two loops", "twice"))
 
     def deploy(self, *migrations):
         for number, operation in enumerate(migrations, 2):

@@ -43,10 +43,14 @@ class Kind(NamedTuple):
     write: str = "UPDATE item SET old = 'edited' WHERE id = {n}"
     #: Whether one row can be undone by itself.
     is_by_row: bool = False
+    #: Whether the migration is declared repeatable, so that its code may run again.
+    is_declared: bool = False
 
 
 NAME = "UPDATE item SET name = {} WHERE id = $id"
 COPY = "INSERT INTO copy SELECT $id, '$old' WHERE NOT EXISTS (SELECT 1 FROM copy WHERE id = $id)"
+#: dotfill holds this statement, and then leaves it to the framework, whose SQLite may round differently.
+LOCKS = "CREATE INDEX rounded ON item (round(price, 2))"
 PARTS = "(SELECT count(*) FROM part WHERE part.item = $id)"
 FIRST = Loop([NAME.format("'$value' || old")], "name GLOB 'n*'", "SELECT 'a'")
 SECOND = Loop([NAME.format("'b' || name")], "name NOT GLOB 'b*'")
@@ -56,11 +60,15 @@ KINDS = {
     "dictionary": Kind(
         [Loop([NAME.format("'$value'")], before="SELECT group_concat(old) FROM item WHERE id > 27")],
         "UPDATE item SET old = 'edited' WHERE id = 28 + {n}",
+        is_declared=True,
     ),
+    "reads first": Kind([Loop([COPY], before="SELECT max(id) FROM part")]),
     "creates once": Kind([Loop([COPY])]),
+    "creates once, declared": Kind([Loop([COPY])], is_declared=True),
     "copies a deleted row": Kind([Loop([COPY])], "DELETE FROM item WHERE id = {n}"),
     "child moves": Kind([Loop([NAME.format(f"'$old' || {PARTS}")])], "UPDATE part SET item = 9 WHERE id = {n}"),
     "two loops": Kind([Loop([NAME.format("'$old'")]), Loop([COPY])]),
+    "two loops, declared": Kind([Loop([NAME.format("'$old'")]), Loop([COPY])], is_declared=True),
     "two loops on a cell": Kind([FIRST, SECOND], is_by_row=True),
     "deletes children": Kind([Loop(["DELETE FROM part WHERE item = $id AND '$old' <> 'edited'"])]),
     "moves rows": Kind(
@@ -74,7 +82,15 @@ class Loops:
     """Mixed into a scene of `Deploys`, which also defines `each(loop)`, an operation."""
 
     #: The kinds and ways of the ordinary run.
-    QUICK_LOOPS = (("filter", "twice"), ("dictionary", "twice"), ("moves rows", "kill"), ("child moves", "max_lock"))
+    QUICK_LOOPS = (
+        ("filter", "twice"),
+        ("dictionary", "twice"),
+        ("reads first", "once"),
+        ("two loops", "twice"),
+        ("two loops, declared", "once"),
+        ("moves rows", "kill"),
+        ("child moves", "max_lock"),
+    )
 
     def write_behind(self: Any, process: BaseProcess, sql: str, undos: int = 0) -> bool:
         """Commits `sql` behind the cursor, after so many `undos`. Returns false if the command has ended first."""
@@ -96,7 +112,10 @@ class Loops:
         kind = KINDS[name]
         self.copy("first.db", "online.db")
         self.make_twin()
-        self.numbered(2, *map(self.each, kind.loops))
+        (self.folder / "online.db.mail").unlink(missing_ok=True)
+        self.numbered(2, self.MAIL, *map(self.each, kind.loops), self.MAIL)
+        if kind.is_declared:
+            self.declare_repeatable(2)
         self.numbered(3, self.REMOVE)
         limit = {"max_lock": "0s"} if way == "max_lock" else {}
         process = self.start(*self.UP, OPTIONS=json.dumps({**SLOW, **limit}))
@@ -114,6 +133,8 @@ class Loops:
         is_predictable = len(kind.loops) == 1 or kind.is_by_row
         must_stop = way == "max_lock" and writes == 2 and not kind.is_by_row
         output = self.finish(process, self.BLOCKED if must_stop else 0)
+        if way != "kill" and not kind.is_declared:
+            self.assertIn(self.count_mails(), (1, 2) if must_stop else (2,), output)
         if must_stop:
             [table] = set(re.findall(r"table (_dotfill_missed_\d+) has their keys", output))
             self.assertTrue(self.rows(f"SELECT row_key FROM {table}"))
@@ -128,7 +149,7 @@ class Loops:
     def test_a_loop_before_a_drop_keeps_each_kind_of_write(self: Any) -> None:
         self.write_both(*TABLES)
         self.copy("online.db", "first.db")
-        cases = [case for case in itertools.product(KINDS, WAYS) if case != ("two loops", "max_lock")]
+        cases = [case for case in itertools.product(KINDS, WAYS) if case != ("two loops, declared", "max_lock")]
         for name, way in cases if LONG else self.QUICK_LOOPS:
             with self.subTest(kind=name, way=way):
                 self.play(name, way)
@@ -136,8 +157,23 @@ class Loops:
     def test_an_undone_loop_does_not_repeat_the_code_of_a_later_migration(self: Any) -> None:
         self.write_both(*TABLES)
         self.numbered(2, self.each(Loop([COPY])))
+        self.declare_repeatable(2)
         self.numbered(3, self.MAIL, self.CHANGE, self.REMOVE)
-        # The later code waits at its mail until this pipe has a reader.
+        self.write_while_mail_waits()
+
+    def test_an_undone_loop_does_not_repeat_the_code_after_it(self: Any) -> None:
+        self.write_both(*TABLES)
+        self.numbered(2, self.each(Loop([COPY])), self.MAIL)
+        self.numbered(3, self.CHANGE, self.REMOVE)
+        self.write_while_mail_waits()
+
+    def test_a_loop_that_misses_a_write_just_before_a_plain_loop_repeats_no_code(self: Any) -> None:
+        self.write_both(*TABLES)
+        self.numbered(2, self.each(Loop([COPY])), self.MAIL, self.LOOP, self.REMOVE)
+        self.write_while_mail_waits()
+
+    def write_while_mail_waits(self: Any) -> None:
+        """The code waits at its mail until a pipe has a reader. By then, the loop has passed all rows."""
         os.mkfifo(self.folder / "online.db.mail")
         process = self.start(*self.UP)
         self.wait_until(f"SELECT 1 FROM copy WHERE id = {ROWS}", process)
@@ -148,6 +184,44 @@ class Loops:
             self.assertEqual(mails.read(), b"m")
         self.python(*self.UP, DB="alone.db")
         self.assert_same_as_alone()
+
+    def test_a_loop_stops_if_code_that_is_not_repeatable_has_read_outdated_rows(self: Any) -> None:
+        self.write_both(*TABLES)
+        kind = KINDS["dictionary"]
+        self.numbered(2, self.MAIL, self.each(kind.loops[0]))
+        self.numbered(3, self.REMOVE)
+        process = self.start(*self.UP, OPTIONS=json.dumps(SLOW))
+        self.assertTrue(self.write_behind(process, kind.write.format(n=1)))
+        self.assertIn("what was read from item before `each`", self.finish(process, self.BLOCKED))
+        self.assertEqual(self.count_mails(), 1)
+        self.assertEqual(self.rows("SELECT * FROM item"), self.rows("SELECT * FROM item", "alone.db"))
+        self.both(*self.UP)
+
+    def test_loops_that_cannot_stay_open_repeat_no_code(self: Any) -> None:
+        self.write_both(*TABLES)
+        self.copy("online.db", "first.db")
+        mail, first, second = self.MAIL, self.each(FIRST), self.each(SECOND)
+        # No deploy has fewer migrations than the one before it, whose files it replaces.
+        deploys = [
+            ([[mail, self.sql(LOCKS), self.EACH]], {}),
+            ([[mail, first, second, self.LOOP], [self.REMOVE]], {}),
+            ([[mail, first], [mail, second, self.LOOP], [self.REMOVE]], {}),
+            ([[mail, first], [mail, second], [mail, self.LOOP, self.REMOVE]], {}),
+            ([[mail, first], [mail, second, self.EACH], [self.REMOVE]], {}),
+            ([[mail, first], [mail, self.EACH], [self.REMOVE]], {"max_lock": "30s"}),
+            ([[mail, first], [mail, self.EACH], [self.REMOVE]], {"max_lock": "0s"}),
+        ]
+        for case, (migrations, limits) in enumerate(deploys):
+            with self.subTest(case=case):
+                self.copy("first.db", "online.db")
+                self.make_twin()
+                (self.folder / "online.db.mail").unlink(missing_ok=True)
+                for number, operations in enumerate(migrations, 2):
+                    self.numbered(number, *operations)
+                output = self.python(*self.UP, OPTIONS=json.dumps(limits))
+                self.assertEqual(self.count_mails(), sum(one.count(mail) for one in migrations), output)
+                self.python(*self.UP, DB="alone.db")
+                self.assert_same_as_alone()
 
     def test_a_last_loop_warns_of_writes_that_decide_its_conflicts(self: Any) -> None:
         self.write_both(*TABLES)

@@ -283,7 +283,12 @@ class Django(Deploys, Promise, Scene):
         self.deploy(f"RunPython(lambda *both: {rows}.exists() and {loop})", f"{self.RAISE}, {self.REMOVE}")
         self.python(*self.UP, code=1, FAIL="1")
         self.write_both("UPDATE item SET old = 'edited' WHERE id = 2")
+        self.copy("online.db", "half.db")
+        self.assertIn("its code would have to run again", self.python(*self.UP, code=self.BLOCKED, DB="half.db"))
+        self.python(*self.UP, DB="half.db")
+        self.declare_repeatable(2)
         self.assertIn(UNDONE, self.both(*self.UP))
+        self.assertEqual(self.dump("half.db"), self.dump("alone.db"))
 
     def test_a_row_that_fails_a_migration_after_a_split_is_named(self) -> None:
         self.shrink()
@@ -334,6 +339,18 @@ class Django(Deploys, Promise, Scene):
         self.deploy(loop, self.REMOVE)
         self.assertIn(UNDONE, self.python(*self.UP, WRITE="1"))
         self.assertEqual(self.rows("SELECT DISTINCT name FROM item"), [("7",)])
+
+    def test_a_loop_whose_last_batch_finds_a_missed_write_begins_again_inside_each(self) -> None:
+        self.shrink()
+        write = "sqlite3.connect('online.db', isolation_level=None).execute('UPDATE item SET old = 7 WHERE id = 1')"
+        copy = "items(apps, editor).filter(id=item.id).update(name=items(apps, editor).get(id=1).old)"
+        once = "item.id == 300 and os.environ.pop('WRITE', '')"
+        visit = f"lambda item: ({copy}, {once} and editor.connection.on_commit(lambda: {write}))"
+        loop = f"RunPython(lambda apps, editor: each(items(apps, editor), {visit}, repeatable=True))"
+        self.migration(2, f"{self.MAIL}, {loop}, {self.REMOVE}", "online = False")
+        self.assertIn(UNDONE, self.python(*self.UP, WRITE="1"))
+        self.assertEqual(self.rows("SELECT DISTINCT name FROM item"), [("7",)])
+        self.assertEqual(self.count_mails(), 1)
 
     def locked(self, *migrations: str) -> list[str]:
         """Applies the migrations, and returns those that Django has run itself."""

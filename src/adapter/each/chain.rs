@@ -12,7 +12,7 @@ use rusqlite::Connection;
 
 use super::cursor::{Cursor, Pass, Report};
 use super::undo::holds;
-use super::visits::{Guard, Loop};
+use super::visits::{Guard, Kind, Loop};
 use crate::adapter::protocol::{Answer, Batch, Visited};
 use crate::db::quote::chain;
 use crate::db::{self, Doing, Sql};
@@ -39,6 +39,19 @@ impl Chain {
     /// Whether the database has several open loops, which this command may not have reached yet.
     pub fn has_several(&self) -> bool {
         self.loops.len() > 1 || self.first().has_successor
+    }
+
+    /// Whether its loops are undone, and have to visit all rows in the transaction that ends them.
+    pub fn needs_lock(&self) -> bool {
+        self.first().locks > 0
+    }
+
+    /// Calls `work` with only the first `count` loops. The others must not have visited any row.
+    pub(super) fn with_first<T>(&mut self, count: usize, work: impl FnOnce(&mut Self) -> T) -> T {
+        let later = self.loops.split_off(count);
+        let done = work(self);
+        self.loops.extend(later);
+        done
     }
 
     pub fn has_migration(&self, name: &str) -> bool {
@@ -79,11 +92,23 @@ impl Chain {
         batch
     }
 
+    /// The batch that ends loop `at`. Its report also has a missed write if that loop would see the writes of later ones.
+    pub(super) fn last_batch(&self, at: usize, is_strict: bool) -> Batch {
+        let own = &self.loops[at];
+        let mut batch = self.batch(at, Pass::Last, 0, is_strict);
+        // These visits may see what a later loop has written.
+        let sees = own.sees_writes_sql(&self.loops[at + 1..]);
+        let sees = self.last().has_successor.then(|| "1".to_owned()).or(sees);
+        let note = sees.map(|sees| format!("{} AND {sees}", own.cursor.miss_pending_sql()));
+        batch.before.splice(..0, note);
+        batch
+    }
+
     /// See [`Loop::exchange`].
     pub(super) fn exchange(
         &mut self,
         at: usize,
-        kind: fn(Batch) -> Answer,
+        kind: Kind,
         batch: Batch,
         guard: Guard<'_>,
     ) -> Result<(Visited, Report), Failure> {

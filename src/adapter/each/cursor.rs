@@ -96,6 +96,22 @@ impl Cursor {
         )
     }
 
+    /// Puts the cursor before the first row, and empties the notes. The undo log must be empty.
+    pub fn reset_sql(&self) -> String {
+        let emptied =
+            [FRONTIER, DIRTY, SKIPPED].map(|kind| format!("DELETE FROM {};", self.side(kind)));
+        format!(
+            "{} DELETE FROM {}; DELETE FROM {} WHERE name IN ('{}', '{}'); \
+             UPDATE _dotfill_changes SET filled = 0, rows_passed = 0, rows_written = 0 WHERE n = {}",
+            emptied.concat(),
+            self.notes.missed,
+            self.notes.facts,
+            Fact::Undoing.as_str(),
+            Fact::Ended.as_str(),
+            self.change.n
+        )
+    }
+
     pub fn filled_sql(&self) -> String {
         format!("UPDATE _dotfill_changes SET filled = 1 WHERE n = {}", self.change.n)
     }

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::chain::Chain;
 use super::cursor::{Pass, Report};
+use super::recovery;
 use super::stored::Stored;
 use super::undo::holds;
-use super::visits::Loop;
+use super::visits::{Kind, Loop};
 use crate::adapter::cause::Remedy;
 use crate::adapter::commit::{self, Committed};
 use crate::adapter::member::Member;
@@ -18,35 +19,58 @@ use crate::ending::Failure;
 use crate::script::group::{ColumnName, Keys};
 
 impl Session<'_> {
-    /// Has the last batch run in a transaction that stays open for the rest of the migration.
-    pub(in crate::adapter) fn end_loop_locked(
-        &mut self,
-        mut open: Chain,
-        kind: fn(Batch) -> Answer,
-    ) -> Flow<()> {
-        let Loop { stored, cursor, is_followed, has_successor, .. } = open.first();
-        if open.has_several() && !self.ending_locked.contains_key(&stored.migration) {
-            return Err(self.recover(&open));
+    /// Has the last batch of each loop run in a transaction that stays open for the rest of the migration.
+    pub(in crate::adapter) fn end_loop_locked(&mut self, mut open: Chain, kind: Kind) -> Flow<()> {
+        let reports = loop {
+            if let Some(reports) = self.run_last_batches(&mut open, kind)? {
+                break reports;
+            }
+            self.recover(&mut open, kind)?;
+            self.check_reads_are_current()?;
+        };
+        for (one, report) in open.loops.iter().zip(&reports) {
+            self.note_ended(one, report);
         }
-        let is_strict =
-            *is_followed && !has_successor && !self.locked_loops.contains_key(&stored.migration);
+        self.current()?.after_loop =
+            Some(Remedy::EachLast.because("it changes the database after `each`"));
+        Ok(())
+    }
+
+    /// Returns `None` if the loops have to be undone.
+    fn run_last_batches(&mut self, open: &mut Chain, kind: Kind) -> Flow<Option<Vec<Report>>> {
+        let Loop { stored, is_followed, .. } = open.first();
+        let (has_successor, needs_lock) = (open.last().has_successor, open.needs_lock());
+        let can_end_all = !has_successor && self.find_hindrance_to_repeat().is_some();
+        if open.has_several() && !can_end_all && !self.ending_locked.contains_key(&stored.migration)
+        {
+            return Ok(None);
+        }
+        let is_strict = needs_lock
+            || open.loops.len() > 1
+            || *is_followed && !has_successor && !self.locked_loops.contains_key(&stored.migration);
         let position = self.current()?.position;
         self.summary.lock(position);
+        if needs_lock {
+            self.summary.explain(position, &recovery::cause().why);
+        }
         self.summary.explain_by_default(
             position,
             "it shares its transaction with the last batch of a loop",
         );
-        let mut batch = open.batch(0, Pass::Last, 0, is_strict);
-        // These visits may see what a later loop has written.
-        batch.before.splice(..0, has_successor.then(|| cursor.miss_pending_sql()));
-        let (_, report) = open.exchange(0, kind, batch, &mut |_| Ok(()))?;
-        if is_strict && report.has_missed {
-            return Err(self.recover(&open));
+
+        let mut reports = Vec::new();
+        for at in 0..open.loops.len() {
+            let count = if needs_lock { at + 1 } else { open.loops.len() };
+            let (_, report) = open.with_first(count, |begun| {
+                let batch = begun.last_batch(at, is_strict);
+                begun.exchange(at, kind, batch, &mut |_| Ok(()))
+            })?;
+            if is_strict && report.has_missed {
+                return Ok(None);
+            }
+            reports.push(report);
         }
-        self.note_ended(open.first(), &report);
-        self.current()?.after_loop =
-            Some(Remedy::EachLast.because("it changes the database after `each`"));
-        Ok(())
+        Ok(Some(reports))
     }
 
     /// Ends the open loop, if there is one, in the transaction that will run the held migrations.
@@ -78,6 +102,22 @@ impl Session<'_> {
         size: usize,
         is_followed: bool,
     ) -> Flow<Committed> {
+        while !open.needs_lock() {
+            if let Some(committed) = self.try_commit_with_loop(open, size, is_followed)? {
+                return Ok(committed);
+            }
+            self.recover(open, Answer::Revisit)?;
+        }
+        Ok(Committed::Direct(recovery::cause()))
+    }
+
+    /// Returns `None` if the loops have to be undone.
+    fn try_commit_with_loop(
+        &mut self,
+        open: &mut Chain,
+        size: usize,
+        is_followed: bool,
+    ) -> Flow<Option<Committed>> {
         let members = &self.held[..size];
         let is_needed = members.iter().any(|member| open.is_needed_by(member.usage()));
         let has_work = members.iter().any(|member| member.has_work);
@@ -88,7 +128,7 @@ impl Session<'_> {
         if open.last().has_successor
             || is_strict && holds(&self.attempts().reader()?, &open.missed_sql())?
         {
-            return Err(self.recover(open));
+            return Ok(None);
         }
         if has_work && (is_strict || open.first().is_repeatable() && is_needed) {
             return self.commit_beside_loop(open, size, is_followed, is_strict);
@@ -109,9 +149,10 @@ impl Session<'_> {
             self.sources.watch(&self.attempts().reader()?);
         }
         if !has_work {
-            return Ok(Committed::Done(None));
+            return Ok(Some(Committed::Done(None)));
         }
-        Ok(commit::commit(self.context, &self.held[..size], &mut self.sources, is_followed, None)?)
+        let members = &self.held[..size];
+        Ok(Some(commit::commit(self.context, members, &mut self.sources, is_followed, None)?))
     }
 
     /// Runs the cut-over while another thread has the rows visited that the application writes.
@@ -121,7 +162,7 @@ impl Session<'_> {
         size: usize,
         is_followed: bool,
         is_strict: bool,
-    ) -> Flow<Committed> {
+    ) -> Flow<Option<Committed>> {
         let context = self.context;
         let has_missed = |session: &Self, open: &Chain| -> Result<bool, Failure> {
             let conn = session.attempts().reader()?;
@@ -155,18 +196,18 @@ impl Session<'_> {
         }
         // A statement may also have failed because of the missed write.
         if visited? || has_missed(self, open)? {
-            return Err(self.recover(open));
+            return Ok(None);
         }
-        match committed?? {
+        Ok(Some(match committed?? {
             // The cause may be a row that the loop had not visited yet.
             Committed::Failed { .. } if open.loops.iter().any(|one| one.has_revisited) => {
-                Ok(Committed::Direct(
+                Committed::Direct(
                     Remedy::Plan
                         .because("a statement has failed online, beside the rows of `each`"),
-                ))
+                )
             }
-            other => Ok(other),
-        }
+            other => other,
+        }))
     }
 
     /// Reports the rows that the function has not seen, and protects what they still need.

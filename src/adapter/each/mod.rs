@@ -5,7 +5,7 @@
 //! After its last row it stays open: its triggers keep noting writes until [`ending`] ends it.
 //!
 //! Before a destructive step, whatever the code has computed from outdated rows is undone and computed
-//! again: one row at a time where [`notes`] allows that, and otherwise as a whole, by [`recovery`].
+//! again: one row at a time where [`notes`] allows that, and otherwise as a whole, by [`recovery`] or [`rewind`].
 //!
 //! # Limits
 //! - A loop that no step follows keeps no undo log, and only warns of writes to what it looks up.
@@ -30,6 +30,7 @@ mod prefix;
 mod query;
 mod records;
 mod recovery;
+mod rewind;
 mod stop;
 pub(super) mod stored;
 mod undo;
@@ -82,17 +83,35 @@ impl Session<'_> {
             |cause: Cause| request.has_default_order && cause.remedy == Remedy::EachOrder;
         Ok(is_followed
             && follows_directly
+            && !open.needs_lock()
             && (request.repeatable && request.revisits && request.key.is_some())
             && (cursor.is_repeatable && watcher.is_logged && !cursor.change.filled)
             && query::obstacle(&rehearsal.scratch.conn, request)?.is_none_or(is_default_order))
     }
 
+    /// Ends the open loops of held migrations, because the loop of `request` cannot stay open beside them.
+    fn end_earlier_loops(&mut self, request: &Each) -> Flow<()> {
+        let may_loop_plainly = self.may_loop_plainly();
+        if may_loop_plainly && self.context.sql.max_lock.is_none() {
+            return self.settle_held();
+        }
+        if self.find_hindrance_to_repeat().is_none() {
+            return Err(self.repeat_loop());
+        }
+        let name = self.current()?.rehearsal.migration.clone();
+        let query = self.query_footprint(request)?;
+        let has_own_loop = self.open.as_ref().is_some_and(|open| open.has_migration(&name));
+        let cause = Remedy::SharedTable.because("its loop follows another one");
+        if has_own_loop || may_loop_plainly && self.can_lock(&name, &cause, &query, ROWS_PER_MS) {
+            self.settle_held()
+        } else {
+            self.apply_earlier()
+        }
+    }
+
     fn begin_alone(&mut self, request: &Each) -> Flow<Answer> {
         if self.open.is_some() && !self.held.is_empty() {
-            if !self.may_loop_plainly() || self.context.sql.max_lock.is_some() {
-                return Err(self.repeat_loop());
-            }
-            self.settle_held()?;
+            self.end_earlier_loops(request)?;
         }
         if self.open.is_some() && self.current()?.rehearsal.has_only_read() {
             self.fall_back(None)?;
@@ -170,11 +189,17 @@ impl Session<'_> {
     /// place of `each`.
     pub(super) fn may_loop_plainly(&self) -> bool {
         self.current.as_ref().is_some_and(|current| {
+            let is_open = |begun: &Stored| {
+                self.open
+                    .iter()
+                    .flat_map(|open| &open.loops)
+                    .any(|one| one.stored.id() == begun.id())
+            };
             current.rehearsal.queries.is_none()
                 && self
                     .stored_loops
                     .iter()
-                    .all(|begun| begun.migration != current.rehearsal.migration)
+                    .all(|begun| begun.migration != current.rehearsal.migration || is_open(begun))
                 && !self.held.iter().any(|member| self.is_prefix(member))
         })
     }
@@ -199,15 +224,19 @@ impl Session<'_> {
         Ok(cause)
     }
 
+    fn query_footprint(&mut self, request: &Each) -> Flow<Footprint> {
+        let rehearsal = &mut self.current()?.rehearsal;
+        let mut query = Footprint::after(&rehearsal.footprint.tracker);
+        query.note_unseen(&rehearsal.scratch, &Tables::from([request.table.to_ascii_lowercase()]));
+        query.note(&mut rehearsal.scratch, request.sql.as_deref().unwrap_or_default());
+        Ok(query)
+    }
+
     /// Why the loop's group needs the lock: an earlier step would take effect long before the rest, or
     /// a later one needs the written rows visited again, which the function does not allow.
     fn group_obstacle(&mut self, request: &Each, stored: &Stored) -> Flow<Option<Cause>> {
-        let current = self.current.as_mut().ok_or_else(not_begun)?;
-        let rehearsal = &mut current.rehearsal;
-        let mut query = Footprint::after(&rehearsal.footprint.tracker);
-        query.note_unseen(&rehearsal.scratch, &Tables::from([stored.table.clone()]));
-        query.note(&mut rehearsal.scratch, request.sql.as_deref().unwrap_or_default());
-
+        let query = self.query_footprint(request)?;
+        let current = self.current()?;
         let (position, follows_own_step) = (current.position, current.has_step_after_loop);
         let later = self.later_steps(request, position);
         self.current()?.has_step_after_loop |= later[0].may_change(&stored.table);

@@ -17,6 +17,7 @@ use crate::db::quote::{ident, list, literals, text};
 use crate::db::{self, KeyKind, Table};
 use crate::job::state;
 use crate::job::track::{self, Triggers};
+use crate::script::group::Tables;
 
 words! {
     /// What is known of a loop, also to later commands.
@@ -134,6 +135,12 @@ impl Notes {
             self.missed,
             cause.as_str()
         )
+    }
+
+    /// Removes the notes of missed rows, except those of the tables that are `kept`.
+    pub fn forget_missed_sql(&self, kept: &Tables) -> String {
+        let kept = list(kept.iter().map(|name| text(name)));
+        format!("DELETE FROM {} WHERE table_name NOT IN ({kept})", self.missed)
     }
 
     /// The condition that the visit of one row can be undone by itself.

@@ -6,7 +6,7 @@ use super::notes::{Fact, Miss};
 use super::pacing::Pacing;
 use super::stored::Stored;
 use super::undo::{Undo, holds};
-use super::visits::Loop;
+use super::visits::{Kind, Loop};
 use super::watcher::Watcher;
 use crate::adapter::direct::guard_sources;
 use crate::adapter::protocol::{Answer, Each};
@@ -56,18 +56,15 @@ impl Session<'_> {
         let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
         let ran = self.in_job(stored, |session, job| -> Flow<_> {
             let own = session.open_loop(job, table, request, stored.clone(), &earlier)?;
-            let mut pacing = Pacing::new(job, &own.cursor.change);
+            let pacing = Pacing::new(job, &own.cursor.change);
             let mut open = Chain { loops: earlier.into_iter().chain([own]).collect() };
-            let has_missed = session.run_batches(job, &mut open, &mut pacing, request);
-            if pacing.has_seen_writer {
-                session.sources.note_written(job.conn());
-            }
-            Ok((open, has_missed?))
+            let has_missed = session.run_batches(job, &mut open, pacing, Answer::Batch)?;
+            Ok((open, has_missed))
         });
-        let (open, has_missed) =
+        let (mut open, has_missed) =
             ran?.inspect_err(|_| log::warn!("{}", stored.describe(&self.context.db)))?;
         if has_missed {
-            return Err(self.recover(&open));
+            self.recover(&mut open, Answer::Batch)?;
         }
         self.current()?.rehearsal.restart(&open.last().footprint.tracker)?;
         Ok(open)
@@ -112,7 +109,14 @@ impl Session<'_> {
             && Stored::loops(job.conn())?
                 .iter()
                 .any(|(_, other)| other.n > cursor.change.n && !other.filled);
+        let read = &rehearsal.footprint.usage.read;
+        let mut code_tables: Tables = read.iter().map(|name| name.table.clone()).collect();
+        code_tables.retain(|table| self.sources.tables.contains(table));
         let mut open = Loop {
+            code_tables,
+            code_queries: None,
+            locks: 0,
+            caches_statements: request.caches_statements,
             has_successor,
             is_followed: self.ending_locked.get(name) == Some(&true),
             stored,
@@ -125,6 +129,7 @@ impl Session<'_> {
             batch_rows: BATCH_ROWS_MIN,
             has_revisited: false,
         };
+        open.code_queries = self.current()?.rehearsal.queries.take();
         open.learn(request.sql.as_deref().unwrap_or_default(), true)?;
         // The function may be called for no row in this command, and for some later.
         open.footprint.usage.assume_writes();
@@ -134,7 +139,6 @@ impl Session<'_> {
 
     /// Creates the triggers for what the code has read so far, and notes what they have come too late for.
     fn start_noting(&self, job: &mut Job<'_>, open: &mut Loop) -> Flow<()> {
-        let rehearsal = &self.current.as_ref().ok_or_else(not_begun)?.rehearsal;
         let (notes, mut first) = (&open.cursor.notes, std::mem::take(&mut open.watcher.due));
         first.extend((!open.cursor.is_repeatable).then(|| notes.add(Fact::Once)));
         let mut run = |statements: &[String]| {
@@ -147,15 +151,10 @@ impl Session<'_> {
         };
         run(&first)?;
 
-        let read = &rehearsal.footprint.usage.read;
-        let mut unnoted: Tables = read.iter().map(|name| name.table.clone()).collect();
-        unnoted.retain(|table| self.sources.tables.contains(table));
-        if !unnoted.is_empty() && rehearsal.queries.as_ref().is_some_and(|all| all.are_unchanged(0))
-        {
-            unnoted.clear();
-        }
+        let is_current = open.is_code_current();
+        let unnoted = open.code_tables.iter().filter(|_| !is_current);
         let note = |table: &String, cause| notes.miss(&quote::text(table), "NULL", cause);
-        let mut missed: Vec<_> = unnoted.iter().map(|table| note(table, Miss::LookedUp)).collect();
+        let mut missed: Vec<_> = unnoted.map(|table| note(table, Miss::LookedUp)).collect();
         let change = &open.cursor.change;
         if change.filled
             && change.counters.rows_passed > 0
@@ -170,13 +169,27 @@ impl Session<'_> {
         Ok(run(&missed)?)
     }
 
-    /// Returns true as soon as it is known that the loop has to be undone.
-    fn run_batches(
+    /// Runs the last loop of `open` up to its last batch. Returns true as soon as it is known that it has to be undone.
+    pub(super) fn run_batches(
+        &mut self,
+        job: &mut Job<'_>,
+        open: &mut Chain,
+        mut pacing: Pacing,
+        kind: Kind,
+    ) -> Flow<bool> {
+        let has_missed = self.run_passes(job, open, &mut pacing, kind);
+        if pacing.has_seen_writer {
+            self.sources.note_written(job.conn());
+        }
+        has_missed
+    }
+
+    fn run_passes(
         &mut self,
         job: &mut Job<'_>,
         open: &mut Chain,
         pacing: &mut Pacing,
-        request: &Each,
+        kind: Kind,
     ) -> Flow<bool> {
         let (at, own) = (open.loops.len() - 1, open.last());
         let (change, name) = (own.cursor.change.clone(), own.stored.migration.clone());
@@ -189,7 +202,7 @@ impl Session<'_> {
         }
         let mut visits_left = (change.rows_total + ROWS_SPARE) * VISITS_PER_ROW_MAX;
         // Where a missed write may stop the command, only the later steps themselves decide that.
-        let mut may_give_up = request.repeatable && self.can_lock_loop(own);
+        let mut may_give_up = own.is_repeatable() && self.can_lock_loop(own);
         let mut pass = Pass::First;
         // Until its first batch, the adapter does not know that this loop has begun.
         let mut earlier = 0;
@@ -198,12 +211,12 @@ impl Session<'_> {
             open.catch_up(job.conn(), std::mem::replace(&mut earlier, at), true)?;
             let is_strict = may_give_up && open.last().is_followed;
             let mut batch = open.batch(at, pass, rows, is_strict || at > 0);
-            if !request.caches_statements && !job.pace.has_company() {
+            if !open.last().caches_statements && !job.pace.has_company() {
                 open.last().cursor.spare_trigger(&mut batch);
             }
             let mut guard =
                 |usage: &Usage| guard_sources(&mut self.sources, &self.context.db, &name, usage);
-            let exchange = || open.exchange(at, Answer::Batch, batch, &mut guard);
+            let exchange = || open.exchange(at, kind, batch, &mut guard);
             let (visited, report) = if job.pace.has_company() {
                 crate::db::without_foreign_checkpoints(job.conn(), &job.options.cancel, exchange)?
             } else {
@@ -238,7 +251,7 @@ impl Session<'_> {
             }
             pass = match pass {
                 _ if report.rows == rows => pass,
-                Pass::First if request.repeatable && report.has_dirty => Pass::Repeat,
+                Pass::First if cursor.is_repeatable && report.has_dirty => Pass::Repeat,
                 // New rows may have arrived meanwhile.
                 Pass::Repeat if cursor.has_rows_ahead(job.conn(), rows)? => Pass::First,
                 _ => Pass::Last,

@@ -88,6 +88,16 @@ impl Session<'_> {
         Ok(true)
     }
 
+    /// Stops holding the statements before the loop, if their code must not run again. The adapter still has them, and
+    /// runs them before a plain loop.
+    pub(in crate::adapter) fn take_back_prefix(&mut self) {
+        if self.held.last().is_some_and(|last| last.runs_once && self.is_prefix(last))
+            && let (Some(prefix), Some(current)) = (self.held.pop(), &mut self.current)
+        {
+            current.rehearsal.footprint = prefix.footprint;
+        }
+    }
+
     fn hold_prefix(&mut self, request: &Each, stored: &Stored) -> Flow<bool> {
         if self.stored_loops.iter().any(|begun| begun.migration == stored.migration) {
             return Ok(false);

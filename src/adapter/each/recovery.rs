@@ -2,9 +2,11 @@
 //!
 //! All loops of its migration are undone, and the migration's code runs again from its first line:
 //! the first time in batches, and the second time under the write lock. The command stops instead if
-//! the undo would not be exact, or if the options forbid that lock. It stops after the undo if neither
-//! the migration nor all of its loops are declared repeatable.
+//! the undo would not be exact, or if the options forbid that lock.
 //! Of several open loops, the later ones are undone first, and do not join the first again.
+//!
+//! If the code must not run again, [`super::rewind`] repeats only the loops. Where those are not declared
+//! repeatable either, the command stops after the undo.
 //!
 //! An undo is not exact if the function has written a virtual table, changed a key or replaced
 //! rows, or if the application has changed a row that the function inserted, or a cell that a loop
@@ -16,7 +18,7 @@ use super::chain::Chain;
 use super::notes::Notes;
 use super::stored::{Stored, begin};
 use super::undo::Undo;
-use super::visits::Loop;
+use super::visits::{Kind, Loop};
 use crate::adapter::cause::{Cause, Remedy};
 use crate::adapter::direct::blocked;
 use crate::adapter::queries::observe;
@@ -28,20 +30,24 @@ use crate::job::state::ChangeRow;
 /// A plain loop is taken to fit `max_lock` up to so many rows for each millisecond.
 pub(super) const ROWS_PER_MS: u64 = 2;
 
-fn cause() -> Cause {
+const KEEP_NOTES: &str = "keep the notes of a loop";
+pub(super) const MISSED: &str =
+    "the application has changed rows from which `each` has computed values";
+
+pub(super) fn cause() -> Cause {
     Remedy::Restart
         .because("the application keeps changing rows from which its loop has computed values")
 }
 
 /// Stored loops in the order in which they began, and why the undo of one would not be exact.
 #[derive(Default)]
-struct Undos {
-    loops: Vec<(Stored, Undo)>,
-    obstacle: Option<&'static str>,
+pub(super) struct Undos {
+    pub loops: Vec<(Stored, Undo)>,
+    pub obstacle: Option<&'static str>,
 }
 
 impl Undos {
-    fn read(
+    pub fn read(
         conn: &Connection,
         is_chosen: impl Fn(&Stored, &ChangeRow) -> bool,
     ) -> Result<Self, Failure> {
@@ -67,10 +73,16 @@ impl Session<'_> {
         self.can_lock(&open.stored.migration, &cause(), &open.footprint, ROWS_PER_MS)
     }
 
-    pub(super) fn recover(&mut self, open: &Chain) -> Interruption {
-        let undone =
-            if open.has_several() { self.separate(open) } else { self.undo_loops(open.first()) };
-        undone.map_or_else(Interruption::from, |()| Interruption::Again)
+    /// Returns only if `open` is rewound, so that the caller can try again to end it.
+    pub(super) fn recover(&mut self, open: &mut Chain, kind: Kind) -> Flow<()> {
+        if self.find_hindrance_to_repeat().is_some() {
+            self.release()?;
+            if let Some(successors) = self.find_successors(open)? {
+                return self.rewind(open, successors, kind);
+            }
+        }
+        if open.has_several() { self.separate(open) } else { self.undo_loops(open) }?;
+        Err(Interruption::Again)
     }
 
     /// Prepares a repetition in which the first loop ends under the lock. If the later ones cannot be
@@ -115,53 +127,27 @@ impl Session<'_> {
             return Ok(());
         }
         self.release()?;
-        self.undo(undos, "the code has not called its unfinished `each` again")?;
+        let why = "the code has not called its unfinished `each` again";
+        self.undo(undos, why)?;
+        if self.runs_once(&name) {
+            return Err(blocked(format!(
+                "{name} is not applied: its code would have to run again, because {why}. The loop is \
+                 undone. If the code may run a second time, repeat the command"
+            ))
+            .into());
+        }
         self.read_stored()?;
         Err(Interruption::Again)
     }
 
-    fn undo_loops(&mut self, open: &Loop) -> Result<(), Failure> {
-        let name = &open.stored.migration;
-        self.release()?;
-        self.sources.note_written(&self.attempts().reader()?);
-        let conn = db::open(&self.context.db, Access::Write)?;
-        let what = "keep the notes of a loop";
-        let transaction = begin(&conn)?;
-        open.keep_noting(&transaction)?;
-        transaction.commit().doing(what)?;
-        self.is_tidy = false;
-        self.attempts().abandon(|_| false)?;
-
-        let missed = &open.cursor.notes.missed;
-        let stop = |why: &str, remedy: &str| {
-            blocked(format!(
-                "{name} is not applied, because a later step would lose writes: the application has \
-                 changed rows from which its loop has computed values, and {why}. Nothing is lost, \
-                 and table {missed} has their keys. {remedy}"
-            ))
-        };
-        let by_hand = "Stop the version that writes there, correct those values, empty that table, and \
-                       repeat the command";
-        let undos = Undos::read(&conn, |stored, _| stored.migration == *name)?;
-        if let Some(why) = undos.obstacle {
-            return Err(stop(&format!("dotfill cannot undo the loop, because {why}"), by_hand));
-        }
-        let is_first = self.undone.insert(name.clone());
-        if !is_first && !self.can_lock_loop(open) {
-            let remedy = "Repeat the command while the application does not write them, or without that \
-                          option: it undoes the loop, and runs it again";
-            return Err(stop(
-                "the option max_lock or stage rules out a loop that holds the lock",
-                remedy,
-            ));
-        }
-
+    fn undo_loops(&mut self, open: &Chain) -> Result<(), Failure> {
+        let name = &open.first().stored.migration;
+        let (undos, is_first) = self.prepare_undo(open, |stored, _| stored.migration == *name)?;
         let runs_once = self.runs_once(name) && undos.loops.iter().any(|(_, undo)| undo.is_once);
-        let why = "the application has changed rows from which `each` has computed values";
-        self.undo(undos, why)?;
+        self.undo(undos, MISSED)?;
         if runs_once {
             return Err(blocked(format!(
-                "{name} is not applied: its code would have to run again, because {why}, and the loop \
+                "{name} is not applied: its code would have to run again, because {MISSED}, and the loop \
                  is not declared repeatable. The loop is undone. If the code may run a second time, \
                  also for the rows that it has visited, repeat the command"
             )));
@@ -173,24 +159,90 @@ impl Session<'_> {
         self.read_stored()
     }
 
-    fn undo(&mut self, undos: Undos, why: &str) -> Result<(), Failure> {
+    /// Returns the chosen loops, and whether this command undoes `open` for the first time. Fails if they cannot be
+    /// undone and repeated.
+    pub(super) fn prepare_undo(
+        &mut self,
+        open: &Chain,
+        is_chosen: impl Fn(&Stored, &ChangeRow) -> bool,
+    ) -> Result<(Undos, bool), Failure> {
+        let name = &open.first().stored.migration;
+        self.release()?;
+        self.sources.note_written(&self.attempts().reader()?);
+        let conn = db::open(&self.context.db, Access::Write)?;
+        let transaction = begin(&conn)?;
+        open.loops.iter().try_for_each(|one| one.keep_noting(&transaction))?;
+        transaction.commit().doing(KEEP_NOTES)?;
+        self.is_tidy = false;
+        self.attempts().abandon(|_| false)?;
+
+        let undos = Undos::read(&conn, is_chosen)?;
+        let is_first = self.undone.insert(name.clone());
+        let (why, remedy) = match undos.obstacle {
+            Some(why) => (
+                format!("dotfill cannot undo the loop, because {why}"),
+                "Stop the version that writes there, correct those values, empty that table, and repeat \
+                 the command",
+            ),
+            None if is_first || open.loops.iter().all(|one| self.can_lock_loop(one)) => {
+                return Ok((undos, is_first));
+            }
+            None => (
+                "the option max_lock or stage rules out a loop that holds the lock".to_owned(),
+                "Repeat the command while the application does not write them, or without that option: it \
+                 undoes the loop, and runs it again",
+            ),
+        };
+        gather_missed(&conn, open, undos.obstacle.is_some())?;
+        Err(blocked(format!(
+            "{name} is not applied, because a later step would lose writes: the application has changed \
+             rows from which its loop has computed values, and {why}. Nothing is lost, and table {} has \
+             their keys. {remedy}",
+            open.first().cursor.notes.missed
+        )))
+    }
+
+    pub(super) fn undo(&mut self, undos: Undos, why: &str) -> Result<(), Failure> {
         self.is_tidy = false;
         self.attempts().abandon(|_| false)?;
         for (stored, undo) in undos.loops.into_iter().rev() {
-            let name = &stored.migration;
-            log::warn!("{name}: the loop is undone, and begins again, because {why}");
-            if !self.in_job(&stored, |_, job| undo.run(job))?? {
-                return Err(blocked(format!(
-                    "{name} is not applied. Its loop is undone, except where the application has changed \
-                     what the loop had written: the rows of table {} with the cause 'not undone' have \
-                     their keys and former values. Give those rows the values from which the loop should \
-                     start, empty that table, and repeat the command",
-                    undo.notes.missed
-                )));
-            }
-            stored.keep_prefix(&db::open(&self.context.db, Access::Write)?)?;
-            self.attempts().forget(&stored.id())?;
+            log::warn!("{}: the loop is undone, and begins again, because {why}", stored.migration);
+            self.run_undo(&stored, &undo)?;
+            self.remove_undone(&stored)?;
         }
         Ok(())
     }
+
+    pub(super) fn run_undo(&mut self, stored: &Stored, undo: &Undo) -> Result<(), Failure> {
+        if self.in_job(stored, |_, job| undo.run(job))?? {
+            return Ok(());
+        }
+        Err(blocked(format!(
+            "{} is not applied. Its loop is undone, except where the application has changed what the loop \
+             had written: the rows of table {} with the cause 'not undone' have their keys and former \
+             values. Give those rows the values from which the loop should start, empty that table, and \
+             repeat the command",
+            stored.migration, undo.notes.missed
+        )))
+    }
+
+    pub(super) fn remove_undone(&self, stored: &Stored) -> Result<(), Failure> {
+        stored.keep_prefix(&db::open(&self.context.db, Access::Write)?)?;
+        self.attempts().forget(&stored.id())
+    }
+}
+
+/// Moves the missed rows of all loops to the first one's table. If the user `corrects` those rows, they include the ones
+/// that an earlier loop has yet to visit, because such a visit might need the later loops undone.
+fn gather_missed(conn: &Connection, open: &Chain, corrects: bool) -> Result<(), Failure> {
+    let first = &open.first().cursor.notes.missed;
+    let earlier = open.loops.iter().rev().skip(1).filter(|_| corrects);
+    let skips = earlier.map(|one| one.cursor.skip_pending_sql());
+    let moves = open.loops[1..].iter().map(|one| {
+        let own = &one.cursor.notes.missed;
+        format!("INSERT INTO {first} SELECT * FROM {own}; DELETE FROM {own}")
+    });
+    let transaction = begin(conn)?;
+    skips.chain(moves).try_for_each(|sql| conn.execute_batch(&sql).doing(KEEP_NOTES))?;
+    Ok(transaction.commit().doing(KEEP_NOTES)?)
 }

@@ -9,22 +9,34 @@ use super::watcher::Watcher;
 use crate::adapter::channel::{self, Line};
 use crate::adapter::footprint::Footprint;
 use crate::adapter::protocol::{Answer, Batch, Envelope, Request, Visited};
+use crate::adapter::queries::Queries;
 use crate::adapter::scratch::Scratch;
 use crate::db::quote::{chain, ident};
 use crate::db::{DbError, Doing};
 use crate::ending::Failure;
-use crate::script::group::{Code, Risk, Usage};
+use crate::script::group::{Code, Risk, Tables, Usage};
 use crate::text::tokens::Tokens;
 
 /// Refuses a statement of the function, given all that the function has used so far.
 pub(super) type Guard<'g> = &'g mut dyn FnMut(&Usage) -> Result<(), Failure>;
 
+/// Makes a batch an answer: `Batch` while the code is inside that loop's `each`, and otherwise `Revisit`.
+pub(in crate::adapter) type Kind = fn(Batch) -> Answer;
+
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(in crate::adapter) struct Loop {
     pub(super) stored: Stored,
     pub(super) cursor: Cursor,
     pub(super) scratch: Scratch,
     pub footprint: Footprint,
     pub(super) watcher: Watcher,
+    /// The application's tables that the code has read before `each`, and its queries if dotfill knows them.
+    pub(super) code_tables: Tables,
+    pub(super) code_queries: Option<Queries>,
+    /// How often [`super::rewind`] has left all of its rows to the last batch.
+    pub(super) locks: u32,
+    /// See [`crate::adapter::protocol::Each::caches_statements`].
+    pub(super) caches_statements: bool,
     /// The code of the command's later steps.
     pub(super) later: Vec<Code>,
     /// The position of the first migration that waits.
@@ -54,6 +66,12 @@ impl Loop {
 
     pub fn usage(&self) -> &Usage {
         &self.footprint.usage
+    }
+
+    /// Whether the queries of the code before `each` still have their results.
+    pub(super) fn is_code_current(&self) -> bool {
+        self.code_tables.is_empty()
+            || self.code_queries.as_ref().is_some_and(|all| all.are_unchanged(0))
     }
 
     /// Notes a statement of the function, or the loop's own query, before it runs.
@@ -110,10 +128,10 @@ impl Loop {
         })
     }
 
-    /// Has the adapter run a batch, which `kind` makes an answer. The `later` loops are open too.
+    /// Has the adapter run a batch. The `later` loops are open too.
     pub(super) fn exchange(
         &mut self,
-        kind: fn(Batch) -> Answer,
+        kind: Kind,
         mut batch: Batch,
         later: &[Self],
         guard: Guard<'_>,

@@ -79,8 +79,9 @@ impl Watcher {
         let has_new = !triggers.is_empty();
         if !self.is_ending {
             self.due.extend(triggers.iter().map(|(_, sql)| sql.clone()));
-            self.triggers.extend(triggers);
         }
+        // A loop that is rewound needs them.
+        self.triggers.extend(triggers);
         has_new
     }
 

@@ -56,13 +56,16 @@ async function runLoop(command, attempt, query, visit, repeatable) {
 
   // A power cut loses a batch together with its cursor, so only the last has to wait for the disk.
   const [{ synchronous }] = await attempt.transaction.rows("PRAGMA synchronous");
-  await attempt.transaction.rows(`PRAGMA synchronous = ${Math.min(Number(synchronous), 1)}`);
-  try {
-    while (answer.is_last === false) answer = await next();
-  } finally {
-    await attempt.transaction.rows(`PRAGMA synchronous = ${synchronous}`);
+  // A loop whose last batch has found a missed write begins again.
+  while (answer.answer === "batch") {
+    await attempt.transaction.rows(`PRAGMA synchronous = ${Math.min(Number(synchronous), 1)}`);
+    try {
+      while (answer.is_last === false) answer = await next();
+    } finally {
+      await attempt.transaction.rows(`PRAGMA synchronous = ${synchronous}`);
+    }
+    if (answer.is_last) answer = await next();
   }
-  if (answer.is_last) answer = await next();
 
   if (answer.online) attempt.session.revisits.push(revisitor(command, attempt, query, visit));
   Object.assign(attempt, { loop: "done", isOnline: answer.online, limit: answer.limit, shapes: new Set() });

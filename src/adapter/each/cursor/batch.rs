@@ -79,6 +79,12 @@ impl Cursor {
         }
     }
 
+    /// Notes the rows that the loop has yet to visit as missed, and leaves them out from now on.
+    pub fn skip_pending_sql(&self) -> String {
+        let emptied = [DIRTY, BATCH].map(|kind| format!("DELETE FROM {}", self.side(kind)));
+        [vec![self.miss_pending_sql()], self.advance("-1"), emptied.into()].concat().join(";")
+    }
+
     /// Has each of `loops`, the latest first, undo its visits of the next `rows` dirty rows.
     ///
     /// A loop would take a cell that a later loop has left for the application's, and forget its former

@@ -47,12 +47,14 @@ class Loop:
         attempt.direct.set_limit(None)
         self.direct = Direct(attempt.connection, attempt.driver)
         with attempt.looping(self.direct):
-            self.configure(attempt, is_looping=True)
-            answer = self.run_committed_batches(attempt, answer)
-            if answer["answer"] == "batch":
-                # Later steps share the transaction of the last batch, and no setting changes inside it.
-                self.configure(attempt, is_looping=not request.get("rest"))
-                answer = attempt.ask("next", **self.run_batch(attempt, answer))
+            # A loop whose last batch has found a missed write begins again.
+            while answer["answer"] == "batch":
+                self.configure(attempt, is_looping=True)
+                answer = self.run_committed_batches(attempt, answer)
+                if answer["answer"] == "batch":
+                    # Later steps share the transaction of the last batch, and no setting changes inside it.
+                    self.configure(attempt, is_looping=not request.get("rest"))
+                    answer = attempt.ask("next", **self.run_batch(attempt, answer))
 
         attempt.direct.restart(answer["limit"])
         if answer["online"]:
@@ -85,7 +87,8 @@ class Loop:
     def run_batch(self, attempt: Attempt, batch: Mapping[str, Any]) -> dict[str, object]:
         connection = attempt.connection
         try:
-            query(connection, "BEGIN IMMEDIATE")
+            if not (batch["is_last"] and attempt.driver.in_transaction):
+                query(connection, "BEGIN IMMEDIATE")
             began = time.monotonic()
             for sql in batch["before"]:
                 query(connection, sql)

@@ -96,8 +96,11 @@ module Dotfill
     def run_batches(answer)
       @attempt.stop_offering
       looping do
-        without_syncing { answer = @attempt.ask(:next, **run_batch(answer)) while answer["is_last"] == false }
-        answer = @attempt.ask(:next, **run_batch(answer)) if answer["is_last"]
+        # A loop whose last batch has found a missed write begins again.
+        while answer["answer"] == "batch"
+          without_syncing { answer = @attempt.ask(:next, **run_batch(answer)) while answer["is_last"] == false }
+          answer = @attempt.ask(:next, **run_batch(answer)) if answer["is_last"]
+        end
       end
       @attempt.stop_offering(answer["limit"])
       return unless answer["online"]
@@ -125,7 +128,7 @@ module Dotfill
     end
 
     def run_batch(batch)
-      @attempt.run("BEGIN IMMEDIATE")
+      @attempt.run("BEGIN IMMEDIATE") unless batch["is_last"] && @attempt.driver.transaction_active?
       began = now
       batch["before"].each { |sql| @attempt.run(sql) }
       records = @connection.uncached { @relation.where(batch["condition"]).to_a }
