@@ -174,6 +174,21 @@ fn a_table_whose_name_is_a_keyword_is_the_agents_too() {
 }
 
 #[test]
+fn the_index_of_a_toml_file_spells_a_keyword_as_its_table_does() {
+    let (scene, table) = (node(""), "CREATE TABLE groups (id INT NOT NULL PRIMARY KEY, n INT)");
+    scene.on(0, &format!("{table}; SELECT crsql_as_crr('groups')"));
+    write_files(&scene, table);
+    let _agent = Agent::start(&scene);
+    let toml =
+        "id = 'm'\n[[change]]\nkind = 'index'\nname = 'by_n'\ntable = 'groups'\ncolumns = ['n']";
+    let file = scene.folder.migration_file(toml);
+    dotfill(&["run", &file, "--db", &scene.db(0)]).expect(0);
+    let stored = "SELECT sql FROM sqlite_schema WHERE name = 'by_n'";
+    let stored: String = scene.replica(0).value(stored, []);
+    assert_eq!(stored, r#"CREATE INDEX "by_n" ON groups ("n")"#);
+}
+
+#[test]
 fn schema_files_are_read_in_the_order_of_their_names() {
     let scene = node("");
     scene.on(0, &format!("{INDEX}; {RECORD}"));

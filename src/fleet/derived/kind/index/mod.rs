@@ -9,6 +9,7 @@ use crate::db::{KeyKind, Range, Table, clock};
 
 /// An index to build, and what it is of.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct IndexTarget {
     /// Its name.
     pub name: String,
@@ -20,6 +21,9 @@ pub struct IndexTarget {
     pub listed: String,
     /// What follows `CREATE INDEX` in the SQL file, where a Corrosion agent compares the spelling.
     pub(crate) as_written: Option<String>,
+    /// Whether the table's name must stay without quotes. It is a keyword, which some Corrosion agents read in capitals
+    /// unless it is quoted, so only the spelling of the table's own definition suits all of them.
+    pub(crate) has_bare_table: bool,
     /// Whether it is to be hidden from a Corrosion agent.
     pub(crate) is_owned: bool,
     /// The condition of a partial index.
@@ -51,7 +55,7 @@ impl IndexTarget {
         format!(
             "CREATE {unique}INDEX {} ON {} ({}){}",
             ident(&self.name),
-            self.table.sql(),
+            if self.has_bare_table { self.table.name.clone() } else { self.table.sql() },
             self.listed,
             filter.map_or_else(String::new, |filter| format!(" WHERE {filter}"))
         )

@@ -9,7 +9,7 @@ use rusqlite::config::DbConfig;
 
 use super::IndexTarget;
 use crate::db::crdt::Environment;
-use crate::db::crdt::corrosion::schema::is_bare_name;
+use crate::db::crdt::corrosion::schema::{is_bare_name, spell_table};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::expr::{self, NEVER_FAIL, never_fails};
 use crate::db::index::{IndexShape, IndexTerm, Named, named, term_of, value_of};
@@ -92,6 +92,10 @@ pub fn resolve_index(conn: &Connection, at: At<'_>, change: &IndexChange) -> Res
     let mut target = case.target(table)?;
     if environment.corrosion && at.0.is_translated() {
         target.as_written = case.spell_as_written();
+    }
+    if environment.corrosion && replicated {
+        let name = &target.table.name;
+        target.has_bare_table = spell_table(conn, name)?.is_some_and(|agents| agents != *name);
     }
     target.shape = case.shape(&target, &planned)?;
     let found = Found::look(conn, &target)?;
@@ -282,6 +286,7 @@ impl Case<'_> {
             terms: parts.iter().map(value_of).collect(),
             listed: list(parts.iter().map(term_of)),
             as_written: None,
+            has_bare_table: false,
             is_owned: self.at.0.owns_index(self.at.1),
             filter: change.filter.clone(),
             unique: change.unique,
