@@ -106,7 +106,6 @@ impl Runner<'_, '_> {
         self.note_way(&steps, &decision);
         self.note_related_rows(&steps, &decision)?;
         if steps.is_empty() || self.ledger.cutover().is_some_and(cutover::State::is_open) {
-            crate::reversible::record_sums(self)?;
             cutover::tidy(self)?;
         } else {
             // The undo records of these statements come after those of an earlier switch.

@@ -447,6 +447,64 @@ fn a_replace_without_triggers_that_keeps_the_inputs_catches_up() {
     }
 }
 
+/// Writes the row with this `id` again, without its new cells and without triggers.
+fn replace_unseen(conn: &Connection, id: u32) {
+    conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+    let sql = "REPLACE INTO t (id, n, note) SELECT id, n, note FROM t WHERE id = ?1";
+    conn.execute(sql, [id]).unwrap();
+}
+
+#[test]
+fn a_replace_without_triggers_between_two_updates_catches_up() {
+    let descending = HUNDRED
+        .replace("INTEGER PRIMARY KEY", "INT")
+        .replace("TEXT)", "TEXT, PRIMARY KEY (note COLLATE NOCASE, id DESC)) WITHOUT ROWID");
+    for later in [
+        "UPDATE t SET a = a + 1",
+        "UPDATE t SET a = -1 WHERE a IS NULL",
+        "UPDATE t SET b = 2 * n",
+        "UPDATE t SET b = coalesce(a, -1); UPDATE t SET a = 0",
+    ] {
+        let file = format!(
+            "ALTER TABLE t ADD a INT; ALTER TABLE t ADD b INT; UPDATE t SET a = n; {later}"
+        );
+        for schema in [HUNDRED, &descending] {
+            let (scene, model) = (SqlFile::new(schema, &file), SqlFile::new(schema, &file));
+            let mut is_replaced = false;
+            let report = run_beside(&scene, |conn| {
+                let has_passed = "SELECT max(filled) FROM _dotfill_changes";
+                if !is_replaced && conn.query_row(has_passed, [], |row| row.get(0)).unwrap() {
+                    [10, 500, 1000].into_iter().for_each(|id| replace_unseen(conn, id));
+                    is_replaced = true;
+                }
+            });
+            assert_caught_up(&report.unwrap());
+            assert!(is_replaced);
+            model.write(&file);
+            assert_same(&contents(&scene.db), &contents(&model.db), &file);
+        }
+    }
+}
+
+#[test]
+fn a_replace_without_triggers_of_a_row_that_has_caught_up_in_an_earlier_run_catches_up() {
+    let (scene, model) = (SqlFile::new(HUNDRED, DOUBLE), SqlFile::new(HUNDRED, DOUBLE));
+    scene.run_part(10.0);
+    // The batches skip these rows, although their inputs stay.
+    scene.write("REPLACE INTO t (id, n, note) SELECT id, n, note FROM t WHERE id >= 500");
+    let report = run_beside(&scene, |conn| {
+        let column = find_reserved(conn, "twice").unwrap();
+        if scene.read(&format!("SELECT {column} FROM t WHERE id = 500")) == "100" {
+            scene.options.cancel.store(true, Ordering::Relaxed);
+        }
+    });
+    assert_eq!(report.unwrap().outcome, Outcome::Interrupted);
+    replace_unseen(&connect(&scene.db), 500);
+    assert_caught_up(&scene.run());
+    model.write(DOUBLE);
+    assert_same(&contents(&scene.db), &contents(&model.db), &DOUBLE);
+}
+
 #[test]
 fn a_fill_keeps_its_way() {
     let mut scene = SqlFile::new(HUNDRED, DOUBLE);

@@ -1,6 +1,7 @@
 //! A write that fires no trigger reaches the result of a cut-over, whenever it commits. A BLOB handle writes the same pages
 //! as an `UPDATE` that keeps the size of its row.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use dotfill::internal::engine;
@@ -131,6 +132,91 @@ fn writes_after_prepare_catch_up() {
         plain.execute_batch(&format!("{drops}; {sql}")).unwrap();
         scene.run();
         assert_same(&contents(&scene.db), &contents(&copy), &sql);
+    }
+}
+
+/// Runs the file, and makes the `unseen` and the `ordinary` write of each pair after one of its commits, once the
+/// condition `begins` holds. Returns a database that has had the same writes, and then the plain file.
+fn run_with_pairs(scene: &SqlFile, begins: &str, pairs: &[[&str; 2]], pause: &str) -> PathBuf {
+    let (copy, sql) = (scene.folder.path("plain.db"), scene.migration().text);
+    std::fs::copy(&scene.db, &copy).unwrap();
+    let (writers, plain) = ([connect_without_triggers(scene), connect(&scene.db)], connect(&copy));
+    let mut pairs = pairs.iter();
+    let left = &mut pairs;
+    let monitor = AfterCommit(Mutex::new(move || {
+        if writers[1].prepare(begins).and_then(|mut one| one.exists([])) == Ok(true)
+            && let Some(pair) = left.next()
+        {
+            for (conn, write) in writers.iter().zip(pair) {
+                conn.execute_batch(write).and_then(|()| plain.execute_batch(write)).expect(write);
+            }
+            writers[1].execute_batch(pause).unwrap();
+        }
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).expect(&sql);
+    drop(monitor);
+    assert_eq!(pairs.len(), 0, "{sql}");
+    connect(&copy).execute_batch(&sql).unwrap();
+    copy
+}
+
+#[test]
+fn an_ordinary_write_to_the_same_row_hides_no_other() {
+    // The truncation waits until the watch has replaced its snapshot by digests.
+    let restart = "INSERT INTO other VALUES (zeroblob(1500000)); DELETE FROM other; PRAGMA wal_checkpoint(TRUNCATE)";
+    let exists = "UPDATE t SET n = -n WHERE EXISTS (SELECT 1 FROM u WHERE u.owner = t.id)";
+    let sums = "CREATE TABLE sums (owner INTEGER PRIMARY KEY, n); INSERT INTO sums SELECT owner, sum(n) FROM u GROUP BY 1";
+    let seen = "UPDATE u SET seen = 1 WHERE id = 7";
+    let cases: [(&str, &[[&str; 2]]); 4] = [
+        (sums, &[["UPDATE u SET n = 1000 WHERE id = 7", seen]]),
+        (sums, &[["UPDATE u SET owner = 500 WHERE id = 7", "UPDATE u SET n = 3 WHERE id = 7"]]),
+        (exists, &[["INSERT INTO u VALUES (0, 250, 0, 0)", "UPDATE u SET n = 1 WHERE id = 0"]]),
+        (
+            sums,
+            &[
+                ["", "UPDATE u SET owner = 501 WHERE id = 7"],
+                ["UPDATE u SET owner = 502 WHERE id = 7", "UPDATE u SET owner = 503 WHERE id = 7"],
+            ],
+        ),
+    ];
+    for ((sql, pairs), pause) in cases.into_iter().flat_map(|case| [(case, ""), (case, restart)]) {
+        let mut scene = scene(BY_ROWID, sql);
+        (scene.options.tuning.wal_bytes_max, scene.options.tuning.batch_rows_max) = (4 << 20, 2000);
+        scene.write(
+            "CREATE TABLE u (id INTEGER PRIMARY KEY, owner INT, n INT, seen INT); CREATE INDEX by_owner ON u (owner);
+             INSERT INTO u SELECT NULL, t.id % 200, o.id, 0 FROM t, t AS o WHERE o.id <= 17",
+        );
+        let plain = run_with_pairs(&scene, IS_PROVEN, pairs, pause);
+        assert_same(&contents(&scene.db), &contents(&plain), &format!("{pairs:?} {pause}"));
+    }
+}
+
+#[test]
+fn a_write_reaches_a_value_that_the_proof_cannot_compare() {
+    // Chance decides only the last digit.
+    let own = "UPDATE t SET n = old * 10 + abs(random() % 10); ALTER TABLE t DROP COLUMN old";
+    let looked_up = "UPDATE t SET n = (SELECT data FROM other WHERE rowid = t.kind + 1) * 10 + abs(random() % 10)";
+    let is_copied = "SELECT 1 FROM _dotfill_cut_1_copy0 WHERE id = 150";
+    let tens = "SELECT group_concat(n / 10) FROM t";
+    for (sql, write) in [
+        (own, "UPDATE t SET old = 77 WHERE id = 7"),
+        (looked_up, "UPDATE other SET data = 77 WHERE rowid = 2"),
+    ] {
+        let create = || {
+            let scene = scene(BY_ROWID, sql);
+            scene.write("INSERT INTO other SELECT id FROM t WHERE id <= 5");
+            scene
+        };
+        let scene = create();
+        let plain = run_with_pairs(&scene, is_copied, &[[write, ""]], "");
+        let wanted: String = connect(&plain).query_row(tens, [], |row| row.get(0)).unwrap();
+        assert_eq!(scene.read(tens), wanted, "{sql}");
+
+        let mut scene = create();
+        crate::a_file_cuts_over::prepare(&mut scene);
+        connect_without_triggers(&scene).execute_batch(write).unwrap();
+        scene.run();
+        assert_eq!(scene.read(tens), wanted, "between two runs: {sql}");
     }
 }
 

@@ -227,6 +227,37 @@ fn a_direct_write_is_noticed_where_no_entry_shows_it() {
 }
 
 #[test]
+fn an_ordinary_write_to_its_row_hides_no_direct_write_to_a_stored_entry() {
+    let proven =
+        "SELECT 1 FROM _dotfill_scripts WHERE state ->> '$.cutover.proof.outcome' = 'passed'";
+    let schema = format!(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, note TEXT, seen); {} INSERT INTO t SELECT x, 'w' || x, 0 FROM c;
+         CREATE VIRTUAL TABLE f USING fts5(note); INSERT INTO f (rowid, note) SELECT id, note FROM t;
+         CREATE TRIGGER changed AFTER UPDATE OF id, note ON t BEGIN
+           DELETE FROM f WHERE rowid = old.id; INSERT INTO f (rowid, note) VALUES (new.id, new.note); END;
+         CREATE TRIGGER added AFTER INSERT ON t BEGIN INSERT INTO f (rowid, note) VALUES (new.id, new.note); END;
+         CREATE TRIGGER gone AFTER DELETE ON t BEGIN DELETE FROM f WHERE rowid = old.id; END",
+        rows(5000)
+    );
+    let direct = "UPDATE f SET note = 'other' WHERE rowid = 1; UPDATE t SET seen = 1 WHERE id = 1";
+    let ordinary = "UPDATE t SET note = 'other' WHERE id = 1; DELETE FROM t WHERE id = 2";
+    for (write, switches) in [(direct, false), (ordinary, true)] {
+        let mut scene = SqlFile::new(&schema, "UPDATE t SET note = 'new ' || note WHERE id > 1");
+        scene.options.tuning.batch_rows_max = 2000;
+        scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
+        let mut has_written = false;
+        let ended = run_beside(&scene, |conn| {
+            if !has_written && has(conn, proven) {
+                scene.write(write);
+                has_written = true;
+            }
+        });
+        assert!(has_written && ended.is_ok() == switches, "{write}: {ended:?}");
+        assert_eq!(scene.read("SELECT rowid FROM f ('other')"), "1", "{write}");
+    }
+}
+
+#[test]
 fn an_index_of_a_table_that_is_always_written_without_triggers_is_blocked() {
     let schema = format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, a, b); {} INSERT INTO t SELECT x, x, zeroblob(200) FROM c",

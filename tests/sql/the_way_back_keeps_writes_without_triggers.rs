@@ -1,11 +1,13 @@
 //! The rollback of a reversible file keeps a write that no trigger has logged, or stops for it.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use dotfill::internal::engine;
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 
 use crate::a_reversible_file_goes_back::{POINTS, POINTS_DOWN, Trip};
-use crate::sql_file::{AfterCommit, connect};
+use crate::sql_file::{AfterCommit, SqlFile, connect};
 
 const DOCS: &str = "CREATE TABLE docs (id INTEGER PRIMARY KEY, size INT, body BLOB);
     INSERT INTO docs SELECT id, id, CAST('old' AS BLOB) FROM users";
@@ -84,7 +86,7 @@ fn a_write_is_found_whatever_the_file_has_done_to_its_table() {
 #[test]
 fn a_write_during_the_rollback_stays_or_stops_it() {
     for up in ["UPDATE docs SET size = size * 2", "DELETE FROM docs WHERE id > 100"] {
-        // Each earlier commit is followed by a logged write to another row.
+        // Each earlier commit is followed by a logged write to another row. One to the same row hides nothing.
         for moment in (2..).step_by(9) {
             let trip = Trip::new(DOCS, up);
             let (logged, unseen) = (connect(&trip.scene.db), connect(&trip.scene.db));
@@ -95,6 +97,7 @@ fn a_write_during_the_rollback_stays_or_stops_it() {
                 *counter += 1;
                 if *counter == moment {
                     unseen.execute_batch("UPDATE docs SET size = -1 WHERE id = 7").unwrap();
+                    logged.execute_batch("UPDATE docs SET body = x'07' WHERE id = 7").unwrap();
                 } else if *counter < moment {
                     logged.execute("UPDATE docs SET body = ?1 WHERE id = 8", [*counter]).unwrap();
                 }
@@ -112,5 +115,73 @@ fn a_write_during_the_rollback_stays_or_stops_it() {
                 assert!(error.to_string().contains("triggers off"), "{moment}: {error}");
             }
         }
+    }
+}
+
+/// A reversible file on a table that is too large for the switch to add it up, unless it has few `rows`.
+fn doubling(rows: u32) -> SqlFile {
+    let schema = format!(
+        "CREATE TABLE docs (id INTEGER PRIMARY KEY, size INT);
+         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {rows}) INSERT INTO docs SELECT x, x FROM c"
+    );
+    let mut scene = SqlFile::reversible(&schema, "UPDATE docs SET size = size * 2");
+    scene.options.tuning.batch_rows_max = 10_000;
+    scene
+}
+
+/// Runs the file, and calls `act` right after the commit of its switch.
+fn run_until_switch(scene: &SqlFile, mut act: impl FnMut() + Send) {
+    let mut has_switched = false;
+    let monitor = AfterCommit(Mutex::new(|| {
+        if !has_switched && scene.read("SELECT size FROM docs WHERE id = 1") == "2" {
+            has_switched = true;
+            act();
+        }
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+    scene.options.cancel.store(false, Relaxed);
+    assert!(has_switched);
+}
+
+#[test]
+fn a_write_right_after_the_switch_stops_the_rollback() {
+    for (rows, stops) in [(100, false), (30_000, false), (30_000, true)] {
+        let scene = doubling(rows);
+        let unseen = Mutex::new(connect(&scene.db));
+        unseen.lock().set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+        let set = |size: i64| {
+            unseen.lock().execute("UPDATE docs SET size = ?1 WHERE id = 7", [size]).unwrap()
+        };
+        run_until_switch(&scene, || {
+            set(-1);
+            scene.write("DELETE FROM docs WHERE id = 8");
+            scene.options.cancel.store(stops, Relaxed);
+        });
+        scene.run();
+        let error = scene.try_rollback().unwrap_err();
+        assert!(error.is_blocked() && error.to_string().contains("column \"size\" of"), "{error}");
+        set(14);
+        scene.try_rollback().unwrap();
+        assert_eq!(scene.read("SELECT count(*) FROM docs WHERE size = id"), (rows - 1).to_string());
+    }
+}
+
+#[test]
+fn a_kill_before_the_checksums_are_stored_stops_the_rollback_of_a_large_table() {
+    for (rows, is_known) in [(100, true), (30_000, false)] {
+        let (scene, mut killed) = (doubling(rows), doubling(1));
+        run_until_switch(&scene, || {
+            std::fs::remove_file(&killed.db).unwrap();
+            connect(&scene.db).execute("VACUUM INTO ?1", [killed.db.to_str()]).unwrap();
+        });
+        killed.write("PRAGMA journal_mode = WAL; DELETE FROM _dotfill_lease");
+        killed.run();
+        if !is_known {
+            let error = killed.try_rollback().unwrap_err();
+            assert!(error.is_blocked() && error.to_string().contains("--drop-anyway"), "{error}");
+            killed.options.sql.drop_anyway = true;
+        }
+        killed.try_rollback().unwrap();
+        assert_eq!(killed.read("SELECT count(*) FROM docs WHERE size = id"), rows.to_string());
     }
 }

@@ -33,6 +33,7 @@ pub mod options;
 pub mod ordered;
 pub mod pace;
 pub mod panics;
+mod plain_leaves;
 pub mod pool;
 pub mod precondition;
 pub mod progress;

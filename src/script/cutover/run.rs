@@ -127,10 +127,7 @@ pub(crate) fn run_with(
 fn end(runner: &mut Runner<'_, '_>, outcome: Outcome) -> Result<Outcome> {
     runner.job.pace.allowance = None;
     match outcome {
-        Outcome::Switched => {
-            crate::reversible::record_sums(runner)?;
-            clean_up::tidy(runner)?;
-        }
+        Outcome::Switched => clean_up::tidy(runner)?,
         Outcome::Overtaken(..) | Outcome::Impossible(_) => clean_up::discard(runner)?,
     }
     Ok(outcome)
@@ -230,6 +227,8 @@ fn run_stages<'c>(
     state::announce(runner, ProgressOf::Stage)?;
     runner.job.pace.store_progress_by(Some(tables.activity.progress_sql()));
 
+    let is_watched_early = !slices.plan.keeps_records()
+        && tables.unlogged.begin_early(runner.job, slices, &tables.prefix, &tables.logs)?;
     let is_whole = !slices.plan.keeps_records()
         && state::of(runner).copies.iter().all(|copy| !copy.by_ranges && !copy.is_copied);
     let computed = assigned_ids::keep(runner.job, slices, is_whole)?;
@@ -249,6 +248,10 @@ fn run_stages<'c>(
         kept_records::check_all(runner, slices, &mut writer)?;
     } else {
         memory = copy::fill(runner, slices, &mut writer, begun.measured, computed)?;
+    }
+    if is_watched_early {
+        // The watch takes it that every logged row is computed again.
+        writer.unreached.clear();
     }
     let filling_time = (began.elapsed() + paused).saturating_sub(runner.job.pace.paused());
     let checker = checker.map_or_else(|| Checker::start(runner, slices), Ok)?;

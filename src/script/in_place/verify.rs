@@ -47,7 +47,7 @@ const SUSPECTS_MAX: usize = 1 << 16;
 const MARKS_MAX: usize = 512;
 
 /// The entries of `block` whose rows differ from what it records. Each comes with whether its row is missing.
-fn differing<'b>(
+pub(super) fn differing<'b>(
     conn: &Connection,
     block: &'b Block,
     tables: &mut Tables,
@@ -72,39 +72,17 @@ fn block_of(record: Option<Record>) -> Option<Block> {
     }
 }
 
-/// The block with the number `record`. It is empty if that record is missing or damaged.
+/// The block with the number `record` in the undo log of migration `id`.
 pub(super) fn read_block(
     conn: &Connection,
-    ledger: &Ledger,
+    (id, ledger): (&str, &Ledger),
     record: i64,
-) -> Result<Block, DbError> {
-    Ok(block_of(ledger.record(conn, record)?).unwrap_or_default())
-}
-
-/// Like [`read_block`], but keeps only the entries whose rows still exist and hold other values.
-/// Returns `None` if the block is damaged.
-pub(super) fn list_changed_rows(
-    conn: &Connection,
-    ledger: &Ledger,
-    record: i64,
-) -> Result<Option<Block>, DbError> {
-    let (stored, tables) = (ledger.record(conn, record)?, &mut Tables::default());
-    let is_confirmed = match uniform_block_of(stored.as_ref()) {
-        Some(uniform) => uniform.is_confirmed(conn, tables)?,
-        None => false,
-    };
-    if is_confirmed || stored.is_none() {
-        return Ok(Some(Block::default()));
-    }
-    let Some(block) = block_of(stored) else { return Ok(None) };
-    let changed =
-        differing(conn, &block, tables)?.into_iter().filter(|(_, is_missing)| !is_missing);
-    let entries = changed.map(|(entry, _)| entry.clone()).collect();
-    Ok(Some(Block { entries, ..block }))
+) -> Result<Block> {
+    block_of(ledger.record(conn, record)?).ok_or_else(|| damaged_block(id, record))
 }
 
 /// The error of migration `id` for the damaged block with the number `record`.
-pub(super) fn damaged_block(id: &str, record: i64) -> RunError {
+fn damaged_block(id: &str, record: i64) -> RunError {
     unverified(id, None, format!("block {record} of the undo log is damaged: restore a backup"))
 }
 
@@ -170,10 +148,6 @@ impl Verifier<'_> {
             && block.is_confirmed(conn, tables)?)
     }
 
-    fn block(&self, record: i64, stored: Option<Record>) -> Result<Block> {
-        block_of(stored).ok_or_else(|| damaged_block(self.id, record))
-    }
-
     /// Compares a record with its rows, and adds those that differ to `suspects`.
     fn compare(
         &self,
@@ -186,7 +160,7 @@ impl Verifier<'_> {
         if self.is_confirmed_by_scan(conn, stored.as_ref(), tables)? {
             return Ok(());
         }
-        let block = self.block(record, stored)?;
+        let block = block_of(stored).ok_or_else(|| damaged_block(self.id, record))?;
         if !self.has_orphan.load(Ordering::Relaxed)
             && block.may_have_orphan(conn, &self.foreign_keys)?
         {
@@ -221,7 +195,7 @@ impl Verifier<'_> {
             return Ok(());
         };
         for record in first..=self.ledger.last_record(conn)? {
-            let block = self.block(record, self.ledger.record(conn, record)?)?;
+            let block = read_block(conn, (self.id, &self.ledger), record)?;
             for entry in &block.entries {
                 let shape = &block.shapes[entry.shape];
                 // Fingerprints are taken at the end of a transaction. So within one record, only the entry of a deleted

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 
 use super::calls::Supply;
 use super::feed::Feed;
+use super::own_fill::resets::Resets;
 use super::parents::Parents;
 use super::proposal::Piece;
 use super::propose::{Evaluation, GRAIN_MAX, PIECE_BYTES};
@@ -43,6 +44,9 @@ struct Walk<'w> {
     /// The parent rows that the statement looks up, if no foreign key will check that they still exist.
     parents: Option<Parents>,
     marks: Vec<RowStates>,
+    /// Finds the rows that an own fill must skip, and whether it has found any.
+    resets: Option<Resets>,
+    has_resets: AtomicBool,
     feed: Option<Feed>,
     /// The table's b-tree, if the readers draft its new leaves.
     tree: Option<Arc<Tree>>,
@@ -79,7 +83,12 @@ impl Walk<'_> {
             let last_write_id =
                 driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
-            let skipped = skipped.transpose()?.unwrap_or_default();
+            let mut skipped = skipped.transpose()?.unwrap_or_default();
+            if let Some(resets) = &self.resets {
+                let found = resets.find(conn, range)?;
+                self.has_resets.fetch_or(!found.is_empty(), Ordering::Relaxed);
+                skipped.extend(found);
+            }
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query, skipped: &skipped };
             let mut piece =
@@ -183,6 +192,8 @@ pub(super) fn walk(
             && writer.parents.are_looked_up_by(batched))
         .then(|| writer.parents.clone()),
         marks: runner.marks.clone(),
+        resets: Resets::before(runner, writer.step.position, batched)?,
+        has_resets: AtomicBool::new(false),
         feed: writer.feed.clone(),
         tree,
         edits_every_row,
@@ -249,6 +260,7 @@ pub(super) fn walk(
             must_write = has_calls && rest.is_some();
             Ok(Some(piece))
         });
+        runner.has_skipped_resets |= walk.has_resets.load(Ordering::Relaxed);
         reading.leave.store(done.is_err(), Ordering::Relaxed);
         done
     })

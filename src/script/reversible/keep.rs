@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::log::Log;
 use super::schema::{definitions, is_ordinary_table};
-use super::{Names, is_same};
+use super::{Names, is_same, sums};
 use crate::analyse::rehearse::Step;
 use crate::db::application::Definition;
 use crate::db::foreign_keys::ForeignKey;
@@ -95,6 +95,7 @@ impl Keeper {
             counters_after: BTreeMap::new(),
             header,
             sums: None,
+            unsummed: Vec::new(),
             rollback: None,
         };
         Ok(Self { names, schema, kept })
@@ -133,9 +134,9 @@ impl Keeper {
         let logged: Vec<String> =
             after.iter().filter(is_logged).map(|one| one.name.clone()).collect();
         (kept.before, kept.after) = (changed(&before, &after), changed(&after, &before));
-        for (number, table) in logged.iter().enumerate() {
-            Log::read(conn, names, number, table)?.create(conn)?;
-        }
+        let logs = Log::read_all(conn, names, &logged)?;
+        logs.iter().try_for_each(|log| log.create(conn))?;
+        sums::add_small_tables(conn, &mut kept, &logs)?;
         let keyless = list_keyless(conn, logged.iter().map(String::as_str))?;
         if !keyless.is_empty() {
             ledger.anchor(conn, &keyless)?;

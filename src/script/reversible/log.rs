@@ -95,6 +95,19 @@ impl Log {
         })
     }
 
+    /// The logs of all `tables` that have one, in their order.
+    pub fn read_all(
+        conn: &Connection,
+        names: Names,
+        tables: &[String],
+    ) -> Result<Vec<Self>, DbError> {
+        tables
+            .iter()
+            .enumerate()
+            .map(|(number, table)| Self::read(conn, names, number, table))
+            .collect()
+    }
+
     /// The stored columns of a table, and its rowid if it has no key.
     pub fn columns_of(table: &Table) -> Vec<String> {
         let rowid = table.is_keyless().then(|| table.key[0].name.clone());

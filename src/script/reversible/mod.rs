@@ -74,7 +74,7 @@ pub(crate) use self::prepare::runner;
 pub use self::prepare::{prepare, prepared};
 pub use self::script::{file_undone_by, is_way_back, migration, path};
 pub(crate) use self::statistics::keeping_statistics;
-pub(crate) use self::sums::record_sums;
+pub(crate) use self::sums::SwitchSums;
 pub(crate) use self::switch::SwitchBack;
 pub use self::taken::blame_taken_keys;
 use crate::db::DbError;

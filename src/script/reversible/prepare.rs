@@ -114,6 +114,7 @@ fn store(runner: &mut Runner<'_, '_>, rollback: Rollback) -> Result<Rollback> {
         Ok(())
     })?;
     check_stops(runner.job.conn(), runner.job.id(), Names(runner.ledger.n), &rollback)?;
+    sums::check_complete(runner.job.id(), kept_of(&runner.ledger), rollback.accepts_loss)?;
     Ok(rollback)
 }
 
@@ -168,6 +169,7 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
     for patch in &patches {
         // A rollback that stops leaves the former rows alone.
         check_stops(runner.job.conn(), id, down.names, &rollback)?;
+        sums::check_complete(id, down.kept, rollback.accepts_loss)?;
         if !patch.apply(runner, &down)? {
             return Ok(Built::MustCopy(patch.number));
         }

@@ -2,8 +2,14 @@
 //!
 //! Each column has a checksum, which adds up the hashes of its cells. A log entry tells by how much its write has
 //! changed that sum, and the order of the entries does not matter. So subtracting the logs from any snapshot gives the
-//! sums as they were at the switch, unless a write is missing from the logs. The run stores these sums just after its
-//! switch, and a rollback computes them again.
+//! sums as they were at the switch, unless a write is missing from the logs. The run stores these sums, and a rollback
+//! computes them again.
+//!
+//! The switch itself adds up the small tables. The others are read afterwards, in a snapshot that has begun before anybody
+//! else could commit. If the run is killed meanwhile, that moment is gone, and the rollback cannot tell.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -13,33 +19,152 @@ use super::down::Down;
 use super::log::{DELETE, INSERT, Log, Side, UPDATE};
 use super::schema::was_renumbered;
 use super::untouched::refuse_unlogged;
-use super::{Kept, Names, is_same};
-use crate::db::quote::{ident, list};
-use crate::db::{self, DbError};
-use crate::job::error::Result;
+use super::{Kept, Names, blocked, is_same};
+use crate::db::quote::{chain, ident, list};
+use crate::db::{self, DbError, Sql};
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError};
 use crate::runner::Runner;
 use crate::runner::reading::Reading;
+use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way_back::{ColumnSums, Sums};
 
 const WHAT: &str = "look for writes without triggers";
 
-/// Stores the sums of a reversible file that has switched, unless they are already stored or the file is being rolled
-/// back.
-pub(crate) fn record_sums(runner: &mut Runner<'_, '_>) -> Result<()> {
-    let is_due = |kept: &Kept| kept.sums.is_none() && kept.rollback.is_none();
-    let Some(kept) = runner.ledger.undo.way_back.clone().filter(is_due) else { return Ok(()) };
-    // If the application has altered the file's tables, the file cannot be rolled back anyway.
-    let logs = match super::down::intact_logs(runner.job.conn(), runner.job.id(), &runner.ledger) {
-        Err(error) if error.is_blocked() => return Ok(()),
-        logs => logs?,
-    };
-    let names = Names(runner.ledger.n);
-    let sums = read(runner, names, &list_changed(&kept, logs.iter()))?;
-    runner.transact(|_, ledger| {
-        ledger.undo.way_back.iter_mut().for_each(|kept| kept.sums = Some(sums.clone()));
-        Ok(())
-    })?;
+/// The most cells, and the most bytes of them, that the switch adds up under its lock.
+const LOCKED_CELLS_MAX: u64 = 50_000;
+const LOCKED_BYTES_MAX: u64 = 4 << 20;
+/// For how long, and how often, a run that must stop tries to get the lock for its sums.
+const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const TRY_EVERY: Duration = Duration::from_millis(1);
+
+/// Gives `kept` the sums of as many changed tables as the switch has time for, and the names of the others. The `logs`
+/// exist, and are empty.
+pub(super) fn add_small_tables(
+    conn: &Connection,
+    kept: &mut Kept,
+    logs: &[Log],
+) -> Result<(), DbError> {
+    let (mut sums, mut cells_left, mut bytes_left) =
+        (Sums::new(), LOCKED_CELLS_MAX, LOCKED_BYTES_MAX);
+    for log in list_changed(kept, logs.iter()) {
+        let (table, width) = (log.table.sql(), log.columns.len() as u64);
+        let count = format!("SELECT count(*) FROM (SELECT 1 FROM main.{table} LIMIT ?1)");
+        let cells = width * conn.value::<u64>(WHAT, &count, [cells_left / width + 1])?;
+        let lengths =
+            log.columns.iter().map(|name| format!("coalesce(octet_length({}), 0)", ident(name)));
+        let size = format!("SELECT coalesce(sum({}), 0) FROM main.{table}", chain(lengths, " + "));
+        let bytes = (cells <= cells_left).then(|| conn.value(WHAT, &size, [])).transpose()?;
+        if let Some(bytes) = bytes.filter(|bytes: &u64| *bytes <= bytes_left) {
+            (cells_left, bytes_left) = (cells_left - cells, bytes_left - bytes);
+            sums.insert(log.table.name.clone(), read_table(conn, log, true)?);
+        } else {
+            kept.unsummed.push(log.table.name.clone());
+        }
+    }
+    kept.sums = Some(sums);
     Ok(())
+}
+
+/// Adds up the tables that the switch of a reversible file has had no time for. It does nothing for any other file.
+pub(crate) struct SwitchSums {
+    reader: Option<Connection>,
+    /// The `data_version` of the job's connection in the switch.
+    data_version: Option<i64>,
+}
+
+impl SwitchSums {
+    pub fn prepare(runner: &Runner<'_, '_>) -> Result<Self> {
+        let open = || {
+            let reader = db::crdt::reader(&runner.job.db)?;
+            runner.ledger.equipment(runner.job.options).equip(&reader)?;
+            // This opens the WAL.
+            reader.setting::<i64>("schema_version").map(|_| reader)
+        };
+        Ok(Self {
+            reader: runner.ledger.settings.is_reversible.then(open).transpose()?,
+            data_version: None,
+        })
+    }
+
+    /// Ends the transaction of the switch, which `conn` is about to commit. [`Self::after_commit`] must follow, also if
+    /// that fails.
+    pub fn before_commit(&mut self, conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+        if ledger.undo.way_back.as_ref().is_some_and(|kept| !kept.unsummed.is_empty()) {
+            self.data_version = Some(conn.setting("data_version")?);
+            self.reader.take().into_iter().for_each(db::begin_snapshot_at_commit);
+        }
+        Ok(())
+    }
+
+    pub fn after_commit(&mut self) {
+        self.reader = self.reader.take().or_else(db::take_snapshot_of_commit);
+    }
+
+    /// Stores the sums of a file that has switched. A request to stop waits for that, because no later run could do it.
+    pub fn record(self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        let (Some(mut reader), Some(kept)) = (self.reader, runner.ledger.undo.way_back.clone())
+        else {
+            return Ok(());
+        };
+        // Without a WAL, the commit has begun no snapshot.
+        if reader.is_autocommit() {
+            db::begin_snapshot(&reader)?;
+            if self.data_version != Some(runner.job.session.data_version()?) {
+                return Ok(());
+            }
+        }
+        let (names, mut sums) = (Names(runner.ledger.n), None);
+        let (reader_ref, sums_ref) = (&mut reader, &mut sums);
+        let mut read = move || {
+            if sums_ref.is_none() {
+                let mut logs = Log::read_all(reader_ref, names, &kept.logged)?;
+                logs.retain(|log| kept.unsummed.contains(&log.table.name));
+                *sums_ref = Some(read_tables(reader_ref, names, logs.iter())?);
+            }
+            Result::Ok(())
+        };
+        let waited = run_cancellable(runner.job, &Arc::default(), &mut |_| Ok(()), |_| read());
+        read()?;
+        drop(reader);
+        runner.retry_on_schema_change(|runner| store(runner, sums.as_ref()))?;
+        waited
+    }
+}
+
+/// Adds the `sums` that were missing to the ledger, also after a request to stop.
+fn store(runner: &mut Runner<'_, '_>, sums: Option<&Sums>) -> Result<()> {
+    let mut ledger = runner.ledger.clone();
+    if let Some((kept, sums)) = ledger.undo.way_back.as_mut().zip(sums) {
+        kept.sums.get_or_insert_default().extend(sums.clone());
+        kept.unsummed.clear();
+    }
+    let began = Instant::now();
+    // After such a request, a transaction no longer waits for the lock.
+    while let Err(error) = runner.job.session.transact(|conn| Ok(ledger.save(conn)?)) {
+        let is_locked = matches!(error, RunError::Db(DbError::Interrupted { .. }));
+        if !is_locked || began.elapsed() > STOP_PATIENCE {
+            return Err(error);
+        }
+        std::thread::sleep(TRY_EVERY);
+    }
+    runner.ledger = ledger;
+    Ok(())
+}
+
+/// Refuses a rollback that has no sums of the switch to compare with, unless it `accepts_loss`.
+pub(super) fn check_complete(id: &str, kept: &Kept, accepts_loss: bool) -> Result<()> {
+    let Some(table) = kept.unsummed.first().filter(|_| !accepts_loss) else { return Ok(()) };
+    let problem = format!(
+        "the run has ended before it had stored the checksums of table {}, so dotfill cannot tell \
+         whether that was written with triggers off or through a BLOB handle",
+        ident(table)
+    );
+    let remedy = format!(
+        "if your application makes no such writes, add --drop-anyway; otherwise `dotfill close {id} \
+         --db FILE` and roll back by a down migration"
+    );
+    Err(blocked(id, problem, remedy))
 }
 
 /// The `logs` whose tables the file has created, written or extended. A rollback keeps the present rows of the other
@@ -59,11 +184,17 @@ pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>)
 
 /// Computes, from a present snapshot, the sums that the tables of `logs` had at the switch.
 pub(super) fn read(runner: &mut Runner<'_, '_>, names: Names, logs: &[&Log]) -> Result<Sums> {
-    Reading::new(runner).long_snapshot(runner, |conn| {
-        let has_rowids = !was_renumbered(conn, names)?;
-        let read = |log: &&Log| Ok((log.table.name.clone(), read_table(conn, log, has_rowids)?));
-        logs.iter().map(read).collect()
-    })
+    Reading::new(runner)
+        .long_snapshot(runner, |conn| Ok(read_tables(conn, names, logs.iter().copied())?))
+}
+
+fn read_tables<'l>(
+    conn: &Connection,
+    names: Names,
+    logs: impl Iterator<Item = &'l Log>,
+) -> Result<Sums, DbError> {
+    let has_rowids = !was_renumbered(conn, names)?;
+    logs.map(|log| Ok((log.table.name.clone(), read_table(conn, log, has_rowids)?))).collect()
 }
 
 fn read_table(conn: &Connection, log: &Log, has_rowids: bool) -> Result<ColumnSums, DbError> {

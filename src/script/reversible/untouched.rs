@@ -122,7 +122,7 @@ fn may_write_by_trigger(down: &Down<'_>, names: &[&str]) -> bool {
 }
 
 /// Stops a rollback that would delete a row which was inserted without triggers, or restore one that was deleted so. That
-/// also finds such a row from before the [sums](super::sums) were stored.
+/// also works for a file of an earlier release, which has no [sums](super::sums).
 pub(super) fn check_rows(down: &Down<'_>, losses: &[Loss]) -> Result<()> {
     for (pairing, loss) in down.old.iter().zip(losses) {
         let is_paired = loss.matching == Match::ByKey;

@@ -110,6 +110,7 @@ pub use vfs::{
     keep_checkpoint_lock, truncate_wal,
 };
 pub use vfs::{are_restarts_guarded, lacks_read_mark, pause_readers, pause_readers_briefly};
+pub use vfs::{begin_snapshot_at_commit, take_snapshot_of_commit};
 pub use vfs::{has_own_process, with_own_process, without_foreign_checkpoints};
 pub use vfs::{pause_readers_as_guest, without_pausing_readers};
 pub use vfs::{sparing_transactions, take_wait_for_readers};

@@ -190,30 +190,36 @@ impl Refill {
         let inner =
             db::full_text::fts5_tables(&catalog.scratch, index).map_err(|_| OTHER_CONTENT)?;
         // Only the proof can compare the terms of an index that does not store its values.
-        let comparison = if search.has_content {
-            Some(comparison(index, &source.table.sql(), &former))
+        let stored = if search.has_content {
+            Some((index, former))
         } else {
             let sizes = inner.iter().find(|(ending, _)| *ending == "docsize");
-            sizes.map(|(_, name)| {
-                comparison(name, &source.table.sql(), &Entry { values: Vec::new(), ..former })
-            })
+            sizes.map(|(_, name)| (name.as_str(), Entry { values: Vec::new(), ..former }))
         };
+        let differs = |only| {
+            stored.as_ref().map(|(name, entry)| differs(name, &source.table.sql(), entry, only))
+        };
+        let comparison = differs(None).map(|condition| format!("SELECT 1 WHERE {condition}"));
+        search.is_entry_current = differs(Some("_dotfill_id")).map(|sql| format!("NOT ({sql})"));
         search.is_refilled = true;
         let statements = [format!("DELETE FROM {}", ident(index)), fill].map(ParsedSql::new);
         Ok(Self { table, indexed, triggers, search, statements, comparison })
     }
 }
 
-/// A query that finds a row unless `entries` has the `entry` of each row of `table`, and nothing else.
-fn comparison(entries: &str, table: &str, entry: &Entry) -> String {
+/// The condition that `entries` lacks the `entry` of a row of `table`, or has another. It concerns `only` one rowid, if
+/// that is given.
+fn differs(entries: &str, table: &str, entry: &Entry, only: Option<&str>) -> String {
     let rowid = ("rowid".to_owned(), entry.rowid.clone());
     let numbered = || [&rowid].into_iter().chain(&entry.values).zip(0..);
     let values = list(numbered().map(|((_, sql), n)| format!("{sql} AS v{n}")));
     let same = all(numbered().map(|((name, _), n)| format!("entry.{} IS +own.v{n}", ident(name))));
     let entries = format!("main.{} AS entry", ident(entries));
+    let filter = |rowid: &str| only.map_or_default(|only| format!(" WHERE {rowid} = {only}"));
+    let (rows, stored) = (format!("main.{table}{}", filter(&entry.rowid)), filter("entry.rowid"));
     format!(
-        "SELECT 1 WHERE (SELECT count(*) FROM {entries}) <> (SELECT count(*) FROM main.{table}) \
-         OR EXISTS (SELECT 1 FROM (SELECT {values} FROM main.{table}) AS own \
+        "(SELECT count(*) FROM {entries}{stored}) <> (SELECT count(*) FROM {rows}) \
+         OR EXISTS (SELECT 1 FROM (SELECT {values} FROM {rows}) AS own \
          WHERE NOT EXISTS (SELECT 1 FROM {entries} WHERE entry.rowid = own.v0 AND {same}))"
     )
 }

@@ -27,6 +27,9 @@ pub struct Search {
     pub has_content: bool,
     /// Whether it exists, and slices [refill](super::refill) it in place of its triggers.
     pub is_refilled: bool,
+    /// For such an index, the condition that it stores what its triggers give for the rowid `_dotfill_id`. It is `None`
+    /// if the index stores only terms.
+    pub is_entry_current: Option<String>,
     /// Its arguments, without those that say where the content is.
     arguments: Vec<String>,
     /// The values that the file leaves for [`STORAGE_OPTIONS`].
@@ -69,6 +72,7 @@ impl Search {
             content,
             has_content,
             is_refilled: false,
+            is_entry_current: None,
             arguments,
             options: BTreeMap::new(),
         })

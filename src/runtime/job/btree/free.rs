@@ -2,9 +2,8 @@
 
 use std::fs::File;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
-use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::Method;
@@ -14,11 +13,10 @@ use crate::db::crdt::reader;
 use crate::db::{self, DbError, Doing, Sql, WalMark};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
-use crate::job::error::{Result, RunError, Stop};
+use crate::job::error::{Result, RunError};
 use crate::job::pace::{Batch, BatchKind};
-use crate::job::pool::share;
-use crate::job::readers::Readers;
-use crate::pages::{Pruning, find_plain};
+use crate::job::plain_leaves::LeafReaders;
+use crate::pages::Pruning;
 
 /// A planned step reads only interior pages under the lock. So it may free this many times the pages
 /// that a `DROP` may: of a table, and of all its indexes, which then need no [holder](super::holder).
@@ -26,8 +24,6 @@ const TABLE_FACTOR: u64 = 8;
 const INDEX_FACTOR: u64 = 64;
 /// A step that is planned again under the lock reads all of its pages there, so it is this many times smaller.
 const LOCKED_DIVISOR: usize = 8;
-/// The leaves that a thread reads in one snapshot.
-const TASK_LEAVES: usize = 128;
 
 /// Keeps `dotfill shrink` from moving pages, which would outdate the plans. Returns `None`
 /// if rows must be deleted instead.
@@ -42,31 +38,19 @@ fn pin_pages(job: &Job<'_>) -> Result<Option<File>, DbError> {
 
 /// The threads that read the leaves for a plan.
 struct Helpers {
-    readers: Arc<Readers>,
-    threads: usize,
+    readers: LeafReaders,
     leave: Arc<AtomicBool>,
 }
 
 impl Helpers {
     fn of(job: &Job<'_>) -> Self {
-        let threads = job.threads_in_snapshot().min(THREADS_MAX);
-        Self { readers: Arc::clone(&job.pace.readers), threads, leave: Arc::default() }
+        Self { readers: LeafReaders::of(job, THREADS_MAX), leave: Arc::default() }
     }
 
     /// See [`Pruning::plan`].
     fn plan(&self, conn: &Connection, tree: &str, pages_max: usize) -> Result<Option<Pruning>> {
         Pruning::plan_with_helpers(conn, tree, pages_max, |leaves| {
-            let plain = Mutex::new(Vec::new());
-            let tasks: Vec<_> = leaves.chunks(TASK_LEAVES).collect();
-            share(vec![(); self.threads], &tasks, &|(), leaves| {
-                if self.leave.load(Ordering::Relaxed) {
-                    return Err(RunError::Stopped(Stop::Interrupted));
-                }
-                let found = self.readers.read(|conn| Ok(find_plain(conn, leaves)?))?;
-                plain.lock().extend(found);
-                Ok(())
-            })?;
-            Ok(plain.into_inner())
+            self.readers.find_plain(leaves, &self.leave)
         })
     }
 }

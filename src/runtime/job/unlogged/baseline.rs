@@ -3,16 +3,17 @@
 //! That is an open snapshot: it keeps every later frame in the WAL, and has the former version of each page. A snapshot that
 //! would make the WAL grow too much, or hold up the application's checkpoints, is replaced by [`Digests`] of its rows.
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::digests::Digests;
+use super::digests::{Digests, write_digests};
 use super::mapper::Mapper;
 use super::notes::{ChangedRows, Notes};
-use super::{LoggedTable, Missing, Start, WHAT};
+use super::{LoggedTable, Missing, Start, WHAT, values};
 use crate::connection::Equipment;
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing, WalMark};
@@ -44,6 +45,8 @@ pub(super) struct Baseline {
     added_pages_max: u64,
     patience: Duration,
     kept: Kept,
+    /// For each table with a log of values, the rowid of its last entry in the baseline.
+    log_ends: Vec<i64>,
     /// A connection without a snapshot.
     spare: Option<Connection>,
 }
@@ -66,11 +69,17 @@ struct Snapshot {
 }
 
 impl Baseline {
-    pub fn take(conn: &Connection, start: &Start) -> Result<Self> {
+    /// Takes the baseline of `tables` now, unless these `digests` describe it.
+    pub fn take(
+        conn: &Connection,
+        start: &Start,
+        tables: &[LoggedTable],
+        digests: Option<File>,
+    ) -> Result<Self> {
         let format = Format::of(conn)?;
         let mut baseline = Self {
             equipment: start.equipment.clone(),
-            mapper: Mapper { db: start.db.clone(), format, threads: start.threads },
+            mapper: Mapper { helpers: start.helpers.clone(), format },
             large_wal_pages: start.wal_bytes_max / 2 / format.page_bytes as u64,
             added_pages_max: start.scan_wal_bytes.unwrap_or(start.wal_bytes_max)
                 / 4
@@ -78,15 +87,22 @@ impl Baseline {
             patience: SNAPSHOT_TIME
                 + Duration::from_millis(start.table_bytes / SCANNED_BYTES_PER_MS),
             kept: Kept::Nothing,
+            log_ends: vec![0; tables.len()],
             spare: start.reader.take(),
         };
-        baseline.kept = Kept::Snapshot(baseline.begin_snapshot()?);
+        if let Some(file) = digests {
+            baseline.kept = Kept::Digests(Digests::open(file)?);
+        } else {
+            let snapshot = baseline.begin_snapshot()?;
+            baseline.log_ends = read_log_ends(&snapshot.conn, tables)?;
+            baseline.kept = Kept::Snapshot(snapshot);
+        }
         Ok(baseline)
     }
 
     fn begin_snapshot(&mut self) -> Result<Snapshot, DbError> {
-        let conn =
-            self.spare.take().map_or_else(|| open_reader(&self.mapper.db, &self.equipment), Ok)?;
+        let open = || open_reader(self.mapper.helpers.readers.db(), &self.equipment);
+        let conn = self.spare.take().map_or_else(open, Ok)?;
         let mark = retry(|| Some(WalMark::take(&conn)).filter(|mark| mark.pages().is_some()));
         db::begin_snapshot(&conn)?;
         let ends = Instant::now() + self.patience;
@@ -122,7 +138,7 @@ impl Baseline {
             || Instant::now() > snapshot.ends
                 && (pages > self.large_wal_pages || locks.neighbour().is_some())
         {
-            let digests = Digests::write(&snapshot.conn, self.mapper.format, tables, leave);
+            let digests = write_digests(&snapshot.conn, tables, leave).and_then(Digests::open);
             self.kept = digests.map_or(Kept::Nothing, Kept::Digests);
         }
     }
@@ -148,7 +164,7 @@ impl Baseline {
         for (at, logged) in tables.iter().enumerate() {
             let (mut pages, root) = open_tree(&new.conn, logged, leave)?;
             let mut changed = ChangedRows::begin(notes, &new.conn, (at, logged))?;
-            let old = match (&mut kept, &written) {
+            match (&mut kept, &written) {
                 (Kept::Snapshot(old), Some(written)) => {
                     let (mut former, _) = open_tree(&old.conn, logged, leave)?;
                     if new.maps.len() == at {
@@ -157,19 +173,17 @@ impl Baseline {
                     let change = new.maps[at].compare([&mut former, &mut pages], root, written)?;
                     new.maps[at].apply(&change);
                     changed.add_all(&change, &old.conn)?;
-                    Some(&old.conn)
                 }
                 (Kept::Digests(digests), _) => {
                     digests.compare_next((&new.conn, format), logged, leave, &mut changed)?;
                     new.maps.push(self.mapper.map((&new.conn, new.mark), logged, leave)?);
-                    None
                 }
                 _ => return Ok(None),
-            };
-            let Some(images) = changed.find_missing(old)? else { return Ok(None) };
+            }
+            missing.push(changed.find_missing(self.log_ends[at])?);
             changed.keep_cells()?;
-            missing.push(images);
         }
+        self.log_ends = read_log_ends(&new.conn, tables)?;
         if let Kept::Snapshot(old) = kept {
             old.conn.execute_batch("ROLLBACK").doing(WHAT)?;
             self.spare = Some(old.conn);
@@ -198,11 +212,14 @@ impl Baseline {
             let mut changed = ChangedRows::begin(notes, conn, (at, logged))?;
             let change = map.compare([&mut former, &mut pages], root, &written)?;
             changed.add_all(&change, &old.conn)?;
-            let Some(images) = changed.find_missing(Some(&old.conn))? else { return Ok(None) };
-            missing.push(images);
+            missing.push(changed.find_missing(self.log_ends[at])?);
         }
         Ok(Some(missing))
     }
+}
+
+fn read_log_ends(conn: &Connection, tables: &[LoggedTable]) -> Result<Vec<i64>, DbError> {
+    tables.iter().map(|logged| values::read_end(conn, logged)).collect()
 }
 
 /// A connection that has read the schema, and so has opened the WAL.

@@ -14,6 +14,9 @@
 //!    also caught up with those rows. If the check cannot tell, the route returns to step 3.
 //!
 //! If a sweep cannot tell, the route returns to step 1, or stops.
+//!
+//! With [`super::Log::Values`], a route notes nothing. A row then counts as changed only if its log does not explain its
+//! cells, and only until the next sweep.
 
 use std::sync::Arc;
 
@@ -161,7 +164,7 @@ pub(super) fn note(
                                WHERE tbl = ?1 AND key = ?2 AND hash <> 0 AND hash <> ?3";
                 notes.run(WHAT, sql, (at, key, hash))?;
             }
-            notes.run(WHAT, "REPLACE INTO rows VALUES (?1, ?2, ?3, 0)", (at, key, hash))?;
+            notes.run(WHAT, "REPLACE INTO rows VALUES (?1, ?2, ?3)", (at, key, hash))?;
         }
     }
     notes.commit().doing(WHAT)
@@ -177,7 +180,7 @@ pub(super) fn add_changed(
     if logged.log == super::Log::OldCells && former != ABSENT {
         notes.run(WHAT, "INSERT OR IGNORE INTO former VALUES (?1, ?2, ?3)", (at, former, key))?;
     }
-    notes.run(WHAT, "INSERT OR IGNORE INTO rows VALUES (?1, ?2, NULL, 0)", (at, key)).map(drop)
+    notes.run(WHAT, "INSERT OR IGNORE INTO rows VALUES (?1, ?2, NULL)", (at, key)).map(drop)
 }
 
 /// Returns the keys of the changed rows, and removes all other rows from `notes`. `conn` sees the present rows.
@@ -220,15 +223,19 @@ pub(super) fn read_row(
 ) -> Result<(Option<Vec<u8>>, i64), DbError> {
     let sql = select_row(&logged.table, &logged.image_sql());
     let found = conn.first(WHAT, &sql, params_from_iter(decode(key)), |row| {
-        Ok((Some(key_in_image(logged, row)?), hash_image(row)?))
+        Ok((Some(key_in_image(logged, row, 0)?), hash_image(row)?))
     })?;
     Ok(found.unwrap_or((None, ABSENT)))
 }
 
-/// The encoded key with which the image in `row` begins.
-pub(super) fn key_in_image(logged: &LoggedTable, row: &Row<'_>) -> rusqlite::Result<Vec<u8>> {
+/// The encoded key of the image that begins at column `first` of `row`.
+pub(super) fn key_in_image(
+    logged: &LoggedTable,
+    row: &Row<'_>,
+    first: usize,
+) -> rusqlite::Result<Vec<u8>> {
     let mut key = Vec::with_capacity(ROW_BYTES_USUAL);
-    for column in 0..logged.table.scan.terms.len() {
+    for column in first..first + logged.table.scan.terms.len() {
         push_key_value(row.get_ref(column)?, &mut key);
     }
     Ok(key)

@@ -1,8 +1,14 @@
-//! The key and a hash of every row of some tables, in a temporary file.
+//! The key and the state of every row of some tables, in a temporary file.
 //!
-//! Each row is the length of its key plus 1, the key as [`key_of`] gives it, the distance from the previous rowid, and
-//! the hash in 8 bytes. The other numbers are LEB128. A 0 ends each table. Where only the cells of an image count, the
-//! key is that of the notes, the rowid is 0, and the hash is that of the image.
+//! # Format
+//! A cut-over may store this in the database. Each row begins with the length of its key plus 1, and that key. A 0 ends
+//! each table. Lengths and distances are LEB128, and hashes have 8 bytes.
+//!
+//! | table | the key | what follows |
+//! |---|---|---|
+//! | one that [is read from its records](is_read_from_records) | as [`key_of`] gives it | the distance from the previous rowid, and the hash of the record |
+//! | any other with a log of images | as in the notes | a 0, both hashes of the [`State`], and its linking cells after their length |
+//! | any other | as in the notes | a 0, and the hash of the [`State`] |
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -13,9 +19,10 @@ use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::baseline::{check_continues, open_tree};
-use super::cells::{ABSENT, hash_image, key_in_image};
+use super::cells::key_in_image;
 use super::notes::{ChangedRows, key_of};
-use super::{LoggedTable, WHAT};
+use super::states::State;
+use super::{Log, LoggedTable, WHAT};
 use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::pages::{Format, walk};
@@ -28,33 +35,53 @@ pub(super) struct Digests(BufReader<File>);
 struct Row {
     rowid: i64,
     key: Vec<u8>,
-    hash: u64,
+    state: State,
+}
+
+/// Whether one hash of each record is enough for `logged`. That is several times as fast as a query.
+fn is_read_from_records(logged: &LoggedTable) -> bool {
+    matches!(&logged.log, Log::Images { unread, .. } if unread.is_empty() && logged.linking.is_empty())
+}
+
+fn has_whole_states(logged: &LoggedTable) -> bool {
+    logged.log_name().is_some() && !is_read_from_records(logged)
+}
+
+/// Writes the digests of `tables` in the snapshot of `conn`, and returns the file at its beginning. It fails soon after
+/// `leave` is set.
+pub fn write_digests(
+    conn: &Connection,
+    tables: &[LoggedTable],
+    leave: &AtomicBool,
+) -> Result<File> {
+    let file = tempfile::tempfile_in(db::scratch::folder()).map_err(failed)?;
+    let (mut file, format) = (BufWriter::with_capacity(BUFFER_BYTES, file), Format::of(conn)?);
+    for logged in tables {
+        let (mut previous, mut bytes, is_whole) = (0_i64, Vec::new(), has_whole_states(logged));
+        scan((conn, format), logged, leave, &mut |Row { rowid, key, state }| {
+            bytes.clear();
+            push_number(key.len() as u64 + 1, &mut bytes);
+            bytes.extend(key);
+            push_number(rowid.wrapping_sub(previous).cast_unsigned(), &mut bytes);
+            bytes.extend(state.hash.to_le_bytes());
+            if is_whole {
+                bytes.extend(state.read_hash.to_le_bytes());
+                push_number(state.linking.len() as u64, &mut bytes);
+                bytes.extend(state.linking);
+            }
+            previous = rowid;
+            file.write_all(&bytes).map_err(failed)
+        })?;
+        file.write_all(&[0]).map_err(failed)?;
+    }
+    let mut file = file.into_inner().map_err(|error| failed(error.into_error()))?;
+    file.rewind().map_err(failed)?;
+    Ok(file)
 }
 
 impl Digests {
-    /// Reads the `tables` in the snapshot of `conn`.
-    pub fn write(
-        conn: &Connection,
-        format: Format,
-        tables: &[LoggedTable],
-        leave: &AtomicBool,
-    ) -> Result<Self> {
-        let file = tempfile::tempfile_in(db::scratch::folder()).map_err(failed)?;
-        let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        for logged in tables {
-            let (mut previous, mut bytes) = (0_i64, Vec::new());
-            scan((conn, format), logged, leave, &mut |Row { rowid, key, hash }| {
-                bytes.clear();
-                push_number(key.len() as u64 + 1, &mut bytes);
-                bytes.extend(key);
-                push_number(rowid.wrapping_sub(previous).cast_unsigned(), &mut bytes);
-                bytes.extend(hash.to_le_bytes());
-                previous = rowid;
-                file.write_all(&bytes).map_err(failed)
-            })?;
-            file.write_all(&[0]).map_err(failed)?;
-        }
-        let mut file = file.into_inner().map_err(|error| failed(error.into_error()))?;
+    /// Reads a `file` of [`write_digests`] from its beginning.
+    pub fn open(mut file: File) -> Result<Self> {
         file.rewind().map_err(failed)?;
         Ok(Self(BufReader::with_capacity(BUFFER_BYTES, file)))
     }
@@ -67,52 +94,57 @@ impl Digests {
         leave: &AtomicBool,
         changed: &mut ChangedRows<'_>,
     ) -> Result<()> {
+        let (is_raw, is_whole) = (is_read_from_records(logged), has_whole_states(logged));
+        let mut add = |Row { rowid, key, state }: Row, is_former: bool| {
+            let key = if is_raw { changed.encode(rowid, &key) } else { key };
+            changed.add(key, is_former.then_some(state))
+        };
         // Both sides have one order, but only `SQLite` knows it. So rows without a match wait, by their hashes.
         let (mut only_old, mut only_new) = (HashMap::new(), HashMap::new());
-        let mut next = self.read_row(0)?;
-        scan(present, logged, leave, &mut |Row { rowid, key, hash }| {
+        let mut next = self.read_row(0, is_whole)?;
+        scan(present, logged, leave, &mut |new| {
+            let hash = new.state.hash;
             loop {
-                let is_next = next.as_ref().is_some_and(|old| old.hash == hash);
+                let is_next = next.as_ref().is_some_and(|old| old.state.hash == hash);
                 if !is_next && only_old.remove(&hash).is_some() {
                     return Ok(());
                 }
-                let Some(old) = next.take() else {
-                    return changed.add(rowid, &key, ABSENT);
-                };
-                next = self.read_row(old.rowid)?;
+                let Some(old) = next.take() else { return add(new, false) };
+                next = self.read_row(old.rowid, is_whole)?;
                 if is_next {
                     return Ok(());
                 }
-                if only_new.remove(&old.hash).is_none() {
-                    only_old.insert(old.hash, (old.rowid, old.key));
-                    only_new.insert(hash, (rowid, key));
+                if only_new.remove(&old.state.hash).is_none() {
+                    only_old.insert(old.state.hash, old);
+                    only_new.insert(hash, new);
                     return Ok(());
                 }
             }
         })?;
         while let Some(old) = next {
-            next = self.read_row(old.rowid)?;
-            if only_new.remove(&old.hash).is_none() {
-                changed.add(old.rowid, &old.key, old.hash.cast_signed())?;
+            next = self.read_row(old.rowid, is_whole)?;
+            if only_new.remove(&old.state.hash).is_none() {
+                add(old, true)?;
             }
         }
-        for (hash, (rowid, key)) in only_old {
-            changed.add(rowid, &key, hash.cast_signed())?;
-        }
-        Ok(only_new.values().try_for_each(|(rowid, key)| changed.add(*rowid, key, ABSENT))?)
+        only_old.into_values().try_for_each(|old| add(old, true))?;
+        Ok(only_new.into_values().try_for_each(|new| add(new, false))?)
     }
 
     /// The row after the one with the `previous` rowid; `None` at the end of a table.
-    fn read_row(&mut self, previous: i64) -> Result<Option<Row>, DbError> {
+    fn read_row(&mut self, previous: i64, is_whole: bool) -> Result<Option<Row>, DbError> {
         let mut read = || {
-            let Some(length) = read_number(&mut self.0)?.checked_sub(1) else { return Ok(None) };
-            let (mut row, mut hash) = (Row::default(), [0; 8]);
-            if length > 0 {
-                self.0.by_ref().take(length).read_to_end(&mut row.key)?;
+            let file = &mut self.0;
+            let Some(length) = read_number(file)?.checked_sub(1) else { return Ok(None) };
+            let key = read_bytes(file, length)?;
+            let rowid = previous.wrapping_add(read_number(file)?.cast_signed());
+            let mut state = State { hash: read_hash(file)?, ..State::default() };
+            if is_whole {
+                state.read_hash = read_hash(file)?;
+                let length = read_number(file)?;
+                state.linking = read_bytes(file, length)?;
             }
-            row.rowid = previous.wrapping_add(read_number(&mut self.0)?.cast_signed());
-            self.0.read_exact(&mut hash)?;
-            Ok(Some(Row { hash: u64::from_le_bytes(hash), ..row }))
+            Ok(Some(Row { rowid, key, state }))
         };
         read().map_err(failed)
     }
@@ -126,19 +158,21 @@ fn scan(
     visit: &mut dyn FnMut(Row) -> Result<(), DbError>,
 ) -> Result<()> {
     let table = &logged.table;
-    if logged.log_name().is_some() {
+    if is_read_from_records(logged) {
         let (mut pages, root) = open_tree(conn, logged, leave)?;
         return Ok(walk(&mut pages, format, root, i64::MIN..=i64::MAX, &mut |rowid, record| {
-            visit(Row { rowid, key: key_of(table, record), hash: hash_row(rowid, record) })
+            // No state from a query equals this one, so such a row needs an image if its record has changed.
+            let state = State { hash: hash_row(rowid, record).cast_signed(), ..State::default() };
+            visit(Row { rowid, key: key_of(table, record), state })
         })?);
     }
     // A record lacks the columns that were added after its last write, so only `SQLite` knows its cells.
-    let (image, name, order) = (logged.image_sql(), table.sql(), table.scan.order());
-    let sql = format!("SELECT {image} FROM main.{name} NOT INDEXED ORDER BY {order}");
+    let (cells, name, order) = (logged.state_sql(), table.sql(), table.scan.order());
+    let sql = format!("SELECT {cells} FROM main.{name} NOT INDEXED ORDER BY {order}");
     let mut visited = Ok(());
     db::each_row(conn, (WHAT, &sql), [], &mut |row| {
-        let (key, hash) = (key_in_image(logged, row)?, hash_image(row)?.cast_unsigned());
-        visited = check_continues(leave).and_then(|()| visit(Row { rowid: 0, key, hash }));
+        let (key, state) = (key_in_image(logged, row, 0)?, logged.state(row)?);
+        visited = check_continues(leave).and_then(|()| visit(Row { rowid: 0, key, state }));
         Ok(visited.is_ok())
     })?;
     Ok(visited?)
@@ -167,6 +201,19 @@ fn read_number(file: &mut impl BufRead) -> io::Result<u64> {
         }
     }
     Ok(number)
+}
+
+fn read_hash(file: &mut impl BufRead) -> io::Result<i64> {
+    let mut bytes = [0; 8];
+    file.read_exact(&mut bytes).map(|()| i64::from_le_bytes(bytes))
+}
+
+fn read_bytes(file: &mut impl BufRead, length: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if length > 0 {
+        file.take(length).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
 }
 
 fn failed(error: io::Error) -> DbError {

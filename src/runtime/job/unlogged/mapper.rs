@@ -3,28 +3,25 @@
 //! Each of those has a later snapshot of its own. What it finds in a leaf counts only if the WAL shows no write to that page
 //! since the mapped snapshot.
 
-use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
-use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::LoggedTable;
-use super::baseline::{check_continues, open_tree, retry};
-use crate::db::{self, WalMark, threads};
-use crate::job::error::{Result, RunError};
-use crate::job::pool::share;
-use crate::pages::{Format, TreeMap, find_plain};
+use super::baseline::{open_tree, retry};
+use crate::db::WalMark;
+use crate::job::error::Result;
+use crate::job::plain_leaves::LeafReaders;
+use crate::pages::{Format, TreeMap};
 
-/// The leaves that a thread reads in one snapshot.
-const TASK_LEAVES: usize = 512;
+/// Up to this many leaves are not worth other threads.
+const UNSHARED_LEAVES_MAX: usize = 512;
 /// The most threads. Each needs a connection, and further ones would wait for the memory or the disk.
-const THREADS_MAX: usize = 8;
+pub(super) const THREADS_MAX: usize = 8;
 
 pub(super) struct Mapper {
-    pub db: PathBuf,
+    pub helpers: LeafReaders,
     pub format: Format,
-    pub threads: usize,
 }
 
 impl Mapper {
@@ -37,8 +34,11 @@ impl Mapper {
     ) -> Result<TreeMap> {
         let (mut pages, root) = open_tree(conn, logged, leave)?;
         let find_plain = &|leaves: &[u32]| {
+            if self.helpers.threads < 2 || leaves.len() <= UNSHARED_LEAVES_MAX {
+                return Vec::new();
+            }
             // After an error this thread reads every leaf itself, and reports what it meets.
-            let mut plain = self.find_plain(leaves, leave).unwrap_or_default();
+            let mut plain = self.helpers.find_plain(leaves, leave).unwrap_or_default();
             let written = retry(|| mark.pages_after_snapshot(conn));
             let Some(mut written) = written else { return Vec::new() };
             written.sort_unstable();
@@ -47,31 +47,13 @@ impl Mapper {
         };
         Ok(TreeMap::read(&mut pages, self.format, root, find_plain)?)
     }
-
-    /// Returns those `leaves` that have no overflow pages now, or none if they are too few to share.
-    fn find_plain(&self, leaves: &[u32], leave: &AtomicBool) -> Result<Vec<u32>> {
-        let tasks: Vec<_> = leaves.chunks(TASK_LEAVES).collect();
-        let count = self.threads.min(THREADS_MAX).min(tasks.len());
-        if count < 2 {
-            return Ok(Vec::new());
-        }
-        let readers = (0..count).map(|_| db::crdt::reader(&self.db));
-        let plain = Mutex::new(Vec::with_capacity(leaves.len()));
-        share::<_, _, RunError>(readers.collect::<Result<_, _>>()?, &tasks, &|conn, leaves| {
-            check_continues(leave)?;
-            threads::leave_headroom();
-            let found = find_plain(conn, leaves)?;
-            plain.lock().extend(found);
-            Ok(())
-        })?;
-        Ok(plain.into_inner())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::Table;
+    use crate::db::{self, Table};
+    use crate::job::readers::Readers;
 
     #[test]
     fn threads_map_the_snapshot_although_they_see_leaves_that_have_lost_their_overflow_pages() {
@@ -90,9 +72,10 @@ mod tests {
         run("UPDATE t SET x = zeroblob(200) WHERE rowid % 200 = 0");
 
         let (format, leave) = (Format::of(&conn).expect("a format"), AtomicBool::new(false));
-        let mapper = Mapper { db, format, threads: 3 };
+        let helpers = LeafReaders { readers: Readers::new(&db).into(), threads: 3 };
+        let mapper = Mapper { helpers, format };
         let pages: Vec<u32> = (2..2000).collect();
-        assert!(mapper.find_plain(&pages, &leave).expect("leaves").len() > 1000);
+        assert!(mapper.helpers.find_plain(&pages, &leave).expect("leaves").len() > 1000);
         let (mut pages, root) = open_tree(&conn, &logged, &leave).expect("pages");
         let alone = TreeMap::read(&mut pages, format, root, &|_| Vec::new()).expect("a map");
         assert!(mapper.map((&conn, mark), &logged, &leave).expect("a map") == alone);

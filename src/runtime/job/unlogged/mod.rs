@@ -2,8 +2,8 @@
 //!
 //! # Invariant
 //! The *baseline* is a snapshot of the watched tables. The caller's results reflect each row as it was in the baseline,
-//! or as the caller has *noted* it since, unless the triggers' log has an image of that row. So if a row differs from
-//! both and has no image in the log, it was written without triggers.
+//! or as the caller has *noted* it since, apart from the writes that the triggers' log describes. So any other
+//! difference comes from a write without triggers. [`images`] and [`values`] find those for the two kinds of logs.
 //!
 //! # Operations
 //! 1. [`UnloggedWrites::begin`] takes the baseline. The caller must then confirm its results by other means.
@@ -21,11 +21,14 @@
 mod baseline;
 mod cells;
 mod digests;
+mod images;
 mod mapper;
 mod notes;
+mod states;
+mod values;
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::fs::File;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -36,6 +39,8 @@ use rusqlite::Connection;
 
 use self::baseline::Baseline;
 pub use self::cells::{CellWatch, Changed};
+pub use self::digests::write_digests;
+pub use self::images::{MARK_COLUMN, UNREAD};
 use self::notes::Notes;
 use crate::connection::Equipment;
 use crate::db::locks::LockWatch;
@@ -44,6 +49,7 @@ use crate::db::raw_pages::RawPages;
 use crate::db::{self, Datum, DbError, Position, Sql, Table, threads};
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::plain_leaves::LeafReaders;
 
 const WHAT: &str = "look for writes without triggers";
 /// How often the background thread checks whether the baseline must release its snapshot.
@@ -51,6 +57,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How long a check waits for the background thread to unlock the baseline. If that takes longer, the thread is reading
 /// the tables.
 const LOOK_TIME: Duration = Duration::from_millis(2);
+/// No connection has this `data_version`.
+const NO_VERSION: i64 = i64::MIN;
 
 /// A watched table. An *image* is a row's position in the table, followed by the `linking` columns.
 pub struct LoggedTable {
@@ -63,8 +71,13 @@ pub struct LoggedTable {
 /// The evidence that a change to a row is already known to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Log {
-    /// The row has an image in the log table of this name. That table's columns are named like those of an image.
-    Images(String),
+    /// The row has an image in the log table `name`, whose columns are named like those of an image. Its
+    /// [`MARK_COLUMN`] is 1 if the write has kept the image, and [`UNREAD`] if it has also kept the `read` columns. Those
+    /// and the `unread` ones are the stored columns outside the image, as SQL.
+    Images { name: String, read: Vec<String>, unread: Vec<String> },
+    /// The log table `name` has an entry with the values of each write, and keeps it. Its columns `images` are the image
+    /// before the write and that after it: all NULL where there is no row, and NULL in both for a cell that stays.
+    Values { name: String, images: String },
     /// There is no log, so the row must have been noted. Only the cells of its image are compared.
     None,
     /// As with `None`, the row must have been noted. The caller must also have removed the results of each former image
@@ -75,7 +88,7 @@ pub enum Log {
 impl LoggedTable {
     /// The name of the table that logs this table's images, if there is one.
     pub fn log_name(&self) -> Option<&str> {
-        if let Log::Images(name) = &self.log { Some(name) } else { None }
+        if let Log::Images { name, .. } = &self.log { Some(name) } else { None }
     }
 
     /// The columns of an image, as SQL.
@@ -106,15 +119,16 @@ struct Shared {
 
 /// What a watch needs from its job, so that it can begin inside one of the job's transactions.
 pub struct Start {
-    db: PathBuf,
+    helpers: LeafReaders,
     equipment: Equipment,
     wal_bytes_max: u64,
     table_bytes: u64,
-    threads: usize,
     /// For a job that only scans until its first sweep: the size that the WAL may reach during a long read.
     scan_wal_bytes: Option<u64>,
     /// A connection that is opened in advance, because reading a large schema would make that transaction long.
     reader: Cell<Option<Connection>>,
+    /// The arguments of [`Self::since`].
+    earlier: Cell<Option<(File, Option<i64>)>>,
 }
 
 impl Start {
@@ -123,13 +137,13 @@ impl Start {
         let wal_bytes_max = job.pace.tuning().wal_bytes_max;
         let reader = Cell::new(Some(baseline::open_reader(&job.db, equipment)?));
         Ok(Self {
-            db: job.db.clone(),
+            helpers: LeafReaders::of(job, mapper::THREADS_MAX),
             equipment: equipment.clone(),
             wal_bytes_max,
             table_bytes,
-            threads: job.threads_in_snapshot(),
             scan_wal_bytes: None,
             reader,
+            earlier: Cell::new(None),
         })
     }
 
@@ -139,25 +153,40 @@ impl Start {
     pub fn before_scan(self, job: &Job<'_>) -> Self {
         Self { scan_wal_bytes: Some(job.pace.wal.limit_bytes()), ..self }
     }
+
+    /// Makes the baseline an earlier moment, for which [`write_digests`] has written the `digests` of the same tables.
+    /// `data_version` is that of the job's connection before that moment, or `None` if it was in another run.
+    #[must_use]
+    pub fn since(self, digests: File, data_version: Option<i64>) -> Self {
+        Self { earlier: Cell::new(Some((digests, data_version))), ..self }
+    }
 }
 
 impl UnloggedWrites {
-    /// Takes the baseline of `tables`; `conn` is the job's connection. Returns `None` without a WAL, or if this build
-    /// cannot read pages.
+    /// Whether the database has a WAL, and this build can read pages.
+    pub fn is_possible(conn: &Connection) -> Result<bool, DbError> {
+        Ok(conn.setting::<String>("journal_mode")? == "wal" && RawPages::are_available())
+    }
+
+    /// Takes the baseline of `tables`; `conn` is the job's connection. Returns `None` unless a watch
+    /// [is possible](Self::is_possible).
     pub fn begin(
         conn: &Connection,
         start: &Start,
         tables: Vec<LoggedTable>,
     ) -> Result<Option<Self>> {
-        let has_wal = conn.setting::<String>("journal_mode")? == "wal";
-        if tables.is_empty() || !has_wal || !RawPages::are_available() {
+        if tables.is_empty() || !Self::is_possible(conn)? {
             return Ok(None);
         }
-        let data_version = AtomicI64::new(conn.setting("data_version")?);
-        let baseline = Mutex::new(Baseline::take(conn, start)?);
+        let (digests, data_version) = match start.earlier.take() {
+            Some((digests, data_version)) => (Some(digests), data_version.unwrap_or(NO_VERSION)),
+            None => (None, conn.setting("data_version")?),
+        };
+        let data_version = AtomicI64::new(data_version);
+        let baseline = Mutex::new(Baseline::take(conn, start, &tables, digests)?);
         let shared = Arc::new(Shared { tables, baseline, has_ended: AtomicBool::new(false) });
         let (notes, (end, ended)) = (Mutex::new(Notes::new()?), mpsc::channel());
-        let (own, db) = (Arc::clone(&shared), start.db.clone());
+        let (own, db) = (Arc::clone(&shared), start.helpers.readers.db().to_owned());
         // A job that has yet to write the tables soon gives up its first snapshot, and the maps with it.
         let mut needs_maps = start.scan_wal_bytes.is_some()
             || own.tables.iter().all(|table| table.log_name().is_some());
@@ -191,8 +220,8 @@ impl UnloggedWrites {
         self.was_complete.load(Relaxed)
     }
 
-    /// Notes the present state of some rows of table number `at`. The query `images` returns their images, or only
-    /// their keys if the table has no log.
+    /// Notes the present state of some rows of table number `at`. The query `images` returns their images, each
+    /// with its mark, or only their keys if the table has no log.
     pub fn note(&self, conn: &Connection, at: usize, images: &str) -> Result<(), DbError> {
         let (notes, logged) = (self.notes.lock(), &self.shared.tables[at]);
         if logged.log_name().is_some() {

@@ -25,7 +25,7 @@ use crate::locked::deadline::Timer;
 use crate::locked::long::{self, LongLock};
 use crate::locked::{Limit, statement};
 use crate::migration::script::Action;
-use crate::reversible::Gate;
+use crate::reversible::{Gate, SwitchSums};
 use crate::runner::Runner;
 use crate::runner::log::capture;
 use crate::statement::ledger::Ledger;
@@ -49,13 +49,19 @@ pub(super) fn switch(
 ) -> Result<bool> {
     let plan = catch_up.slices.plan;
     let estimate = estimate_statements(runner, catch_up.slices.file())?;
-    Gate::around(runner, Some(plan), |runner, gate| {
+    let mut sums = SwitchSums::prepare(runner)?;
+    let is_switched = Gate::around(runner, Some(plan), |runner, gate| {
         repeat::converge(runner, catch_up, |runner, catch_up| {
             within_limit(runner, catch_up.slices.file(), estimate, |runner, timer| {
-                try_switch(runner, catch_up, (gate, timer), around)
+                try_switch(runner, catch_up, (gate, &mut sums, timer), around)
             })
         })
-    })
+    })?;
+    if is_switched {
+        catch_up.tables.unlogged.end();
+        sums.record(runner)?;
+    }
+    Ok(is_switched)
 }
 
 /// Switches and rolls that back, so that whatever would fail does so now. `look` sees the database as the file leaves it.
@@ -119,7 +125,7 @@ fn within_limit<T>(
 fn try_switch(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
-    (gate, timer): (&mut Gate<'_>, &Timer),
+    (gate, sums, timer): (&mut Gate<'_>, &mut SwitchSums, &Timer),
     around: Option<Around<'_>>,
 ) -> Result<bool> {
     let (tables, file, options) = (catch_up.tables, catch_up.slices.file(), runner.job.options);
@@ -156,13 +162,14 @@ fn try_switch(
                 (state.switched_at, state.switch_seconds) =
                     (Some(now), Some(began.elapsed().as_secs_f64()));
             }
-            Ok(())
+            Ok(sums.before_commit(conn, ledger)?)
         };
         match around {
             Some(around) => around(conn, ledger, keeps_keys, &mut switch),
             None => switch(ledger).map(|()| true),
         }
     });
+    sums.after_commit();
     let done = after_failure(runner.job.conn(), file, done, running)?;
     catch_up.writer.counters.adopt(runner, counters);
     Ok(runner.job.pace.after_commit(done, Batch::BOOKKEEPING))

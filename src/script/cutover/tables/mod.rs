@@ -4,6 +4,7 @@ pub(super) mod activity;
 pub(super) mod appends;
 pub(super) mod block_index;
 pub(super) mod copy_table;
+mod first_digests;
 pub(super) mod rows;
 pub(super) mod skipped;
 pub(super) mod storage;

@@ -1,20 +1,23 @@
 //! Adds the writes that no trigger saw to the logs, so that the copies catch up with them as with any other write.
 //!
 //! The watch for such writes begins with the last check that reads all rows, and ends with the switch. That check finds
-//! any earlier ones.
+//! any earlier ones, unless a copy has values that no second computation gives again. The sources of such a copy have a
+//! further, *early* watch, which lasts from before the copy until the other one has begun.
 
 use parking_lot::RwLock;
 use rusqlite::{Connection, params_from_iter};
 
+use super::first_digests;
 use super::write_log::{Images, SourceLog};
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::pace;
 use crate::cutover::setback::Setback;
+use crate::cutover::slice::SliceRunner;
 use crate::cutover::special::search_index::{Structures, WatchedIndex};
 use crate::db::{Datum, DbError, Sql, keys};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::runner::unlogged::{LoggedTable, Missing, Start, UnloggedWrites};
+use crate::runner::unlogged::{LoggedTable, MARK_COLUMN, Missing, Start, UnloggedWrites};
 
 /// The number of row images that one transaction adds to a log.
 const BATCH_IMAGES: usize = 1024;
@@ -22,6 +25,7 @@ const BATCH_IMAGES: usize = 1024;
 /// A cut-over's watch for writes without triggers. Until [`Self::begin`] is called, the other methods do nothing.
 pub(crate) struct Unlogged {
     watch: RwLock<Option<Watch>>,
+    early: RwLock<Option<UnloggedWrites>>,
     indexes: Vec<WatchedIndex>,
     pub structures: Structures,
 }
@@ -45,7 +49,29 @@ pub(crate) enum Found {
 impl Unlogged {
     pub fn new(plan: &Plan, logs: &[SourceLog<'_>]) -> Self {
         let (indexes, structures) = (WatchedIndex::all(plan, logs), Structures::new(plan, logs));
-        Self { watch: RwLock::default(), indexes, structures }
+        Self { watch: RwLock::default(), early: RwLock::default(), indexes, structures }
+    }
+
+    /// Begins the early watch if a copy needs it, and returns whether it has. `prefix` begins the names of the cut-over's
+    /// tables.
+    pub fn begin_early(
+        &self,
+        job: &mut Job<'_>,
+        slices: &SliceRunner<'_>,
+        prefix: &str,
+        logs: &[SourceLog<'_>],
+    ) -> Result<bool> {
+        let varying = slices.plan.copies.iter().filter(|copy| !slices.file().is_repeatable(copy));
+        let nodes = varying.flat_map(|copy| &copy.flow.nodes);
+        let logs = logs.iter().filter(|log| nodes.clone().any(|node| node.source == log.number));
+        let sources: Vec<_> = logs.map(SourceLog::logged).collect();
+        if sources.is_empty() || !UnloggedWrites::is_possible(job.conn())? {
+            return Ok(false);
+        }
+        let start =
+            first_digests::load_or_store(job, slices, &format!("{prefix}digests"), &sources)?;
+        *self.early.write() = UnloggedWrites::begin(job.conn(), &start, sources)?;
+        Ok(true)
     }
 
     /// Begins to watch the source tables of `logs` and the refilled search indexes, unless the watch has already begun.
@@ -70,46 +96,37 @@ impl Unlogged {
 
     pub fn end(&self) {
         self.watch.write().take();
+        self.early.write().take();
     }
 
     /// Tells the watch that the copies are about to catch up with these `images`.
     pub fn note(&self, conn: &Connection, images: Images<'_>) -> Result<(), DbError> {
+        self.early.read().iter().try_for_each(|early| note_images(early, conn, images))?;
         let Some(Watch { writes, inner_tables }) = &*self.watch.read() else { return Ok(()) };
         self.structures.remember(conn)?;
         for (at, index) in
             inner_tables.iter().map(|(watched, number)| (*watched, &self.indexes[*number]))
         {
             if index.log == images.log.name {
-                writes.note(conn, at, &images.select(&index.rowid))?;
+                writes.note(conn, at, &index.select_current(images))?;
             }
         }
-        let tables = writes.tables().iter().enumerate();
-        let mut own = tables.filter(|(_, logged)| logged.log_name() == Some(&images.log.name));
-        own.try_for_each(|(watched, logged)| {
-            writes.note(conn, watched, &images.select(&logged.image_sql()))
-        })
+        note_images(writes, conn, images)
     }
 
     /// Adds the writes that the logs lack, without a long lock.
     ///
     /// # Errors
-    /// [`Setback::NeedsProof`] if the former values of a written row are needed but unknown, or if a search index was
-    /// written directly.
+    /// [`Setback::NeedsProof`] if the watch has lost its baseline, or if a search index was written directly.
     pub fn sweep(&self, job: &mut Job<'_>) -> Result<()> {
         let Some(watch) = &*self.watch.read() else { return Ok(()) };
-        if watch.writes.is_quiet(job.conn())? {
-            return Ok(());
+        let early = self.early.write().take();
+        if let Some(early) = early {
+            sweep_into_logs(job, &early, &|_, missing| Ok(missing))?;
         }
-        let data_version = job.session.data_version()?;
-        let missing = pace::read_long(job, |limit| watch.writes.sweep(data_version, &limit.leave))?;
-        let missing = self.without_indexes(job.conn(), watch, missing)?;
-        let missing = missing.ok_or_else(|| Setback::NeedsProof.unwind())?;
-        for (logged, images) in watch.writes.tables().iter().zip(missing) {
-            for images in images.chunks(BATCH_IMAGES) {
-                job.commit(None, |conn| Ok(add_images(conn, logged, images)?))?;
-            }
-        }
-        Ok(())
+        sweep_into_logs(job, &watch.writes, &|conn, missing| {
+            self.without_indexes(conn, watch, missing)
+        })
     }
 
     /// Adds the writes that the logs have missed since the last sweep, if those are at most `images_max` for each log.
@@ -150,6 +167,36 @@ impl Unlogged {
     }
 }
 
+fn note_images(
+    writes: &UnloggedWrites,
+    conn: &Connection,
+    images: Images<'_>,
+) -> Result<(), DbError> {
+    let tables = writes.tables().iter().enumerate();
+    let mut own = tables.filter(|(_, logged)| logged.log_name() == Some(&images.log.name));
+    own.try_for_each(|(at, logged)| {
+        writes.note(conn, at, &images.select(&format!("{}, {MARK_COLUMN}", logged.image_sql())))
+    })
+}
+
+/// Returns those images of a sweep that belong in a log, or `None` if the copies must be compared again.
+type Select<'s> = &'s dyn Fn(&Connection, Option<Missing>) -> Result<Option<Missing>, DbError>;
+
+fn sweep_into_logs(job: &mut Job<'_>, writes: &UnloggedWrites, select: Select<'_>) -> Result<()> {
+    if writes.is_quiet(job.conn())? {
+        return Ok(());
+    }
+    let data_version = job.session.data_version()?;
+    let missing = pace::read_long(job, |limit| writes.sweep(data_version, &limit.leave))?;
+    let missing = select(job.conn(), missing)?.ok_or_else(|| Setback::NeedsProof.unwind())?;
+    for (logged, images) in writes.tables().iter().zip(missing) {
+        for images in images.chunks(BATCH_IMAGES) {
+            job.commit(None, |conn| Ok(add_images(conn, logged, images)?))?;
+        }
+    }
+    Ok(())
+}
+
 fn add_images(
     conn: &Connection,
     logged: &LoggedTable,
@@ -157,7 +204,7 @@ fn add_images(
 ) -> Result<(), DbError> {
     let (Some(first), Some(log)) = (images.first(), logged.log_name()) else { return Ok(()) };
     let (columns, values) = (logged.image_sql(), keys::parameters(first.len()));
-    let sql = format!("INSERT INTO main.{log} ({columns}, _dotfill_same) VALUES ({values}, 0)");
+    let sql = format!("INSERT INTO main.{log} ({columns}, {MARK_COLUMN}) VALUES ({values}, 0)");
     let add = |image| conn.run("log a write without triggers", &sql, params_from_iter(image));
     images.iter().try_for_each(|image| add(image).map(drop))
 }

@@ -25,15 +25,12 @@ use crate::db::{self, DbError, Sql};
 use crate::job::track::{self, Triggers};
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Key, Node, Reach, Source, Sources};
-use crate::runner::unlogged::{Log, LoggedTable};
+use crate::runner::unlogged::{Log, LoggedTable, UNREAD};
 
 const WHAT: &str = "read the application's writes";
 
 /// The most values of one partition key that are held in memory. If more are affected, all rows are computed again.
 const DIRTY_MAX: usize = 1 << 20;
-
-/// The value of `_dotfill_same` for a write of unread columns.
-const UNREAD: u8 = 2;
 
 #[derive(Clone, Debug)]
 pub(crate) struct SourceLog<'p> {
@@ -144,7 +141,14 @@ impl<'p> SourceLog<'p> {
     pub fn logged(&self) -> LoggedTable {
         let (table, mut linking) = (self.source.table.clone(), self.names(""));
         linking.retain(|name| table.scan.terms.iter().all(|term| term.sql != *name));
-        LoggedTable { table, linking, log: Log::Images(self.name.clone()) }
+        let image = self.names("");
+        let is_read = |name: &String| {
+            let mut compared = self.compared.iter().flatten();
+            self.compared.is_none() || compared.any(|at| self.source.column_sql(*at) == *name)
+        };
+        let stored = table.stored_columns().map(|column| ident(&column.name));
+        let (read, unread) = stored.filter(|name| !image.contains(name)).partition(is_read);
+        LoggedTable { table, linking, log: Log::Images { name: self.name.clone(), read, unread } }
     }
 
     pub fn create(&self) -> String {

@@ -6,17 +6,21 @@
 //!    since step 1.
 //! 3. The watch finds the later writes to the inputs and to the new cells, until the switch.
 //!
+//! Neither the hashes nor the undo blocks describe a row that has caught up. So its key is stored, and if step 2 is
+//! repeated, it catches up again.
+//!
 //! # Format
 //! Each row of the ledger's table `staged` is one range. Its number is that of the write log, shifted by [`RANGE_BITS`], plus a
 //! count. Its data is the length of the range's last position in 4 bytes, that encoded position, and [`HASH_BYTES`] of the XXH3
-//! hash of each row. The last range of a table has no end, and no hashes.
+//! hash of each row. The last range of a table has no end, and no hashes. A row with a negative number, which falls
+//! from the complement of the table's first, has the encoded keys of some rows that have caught up.
 
 use std::collections::HashMap;
 
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::resets::mark_emptied_rows;
+use super::resets::Resets;
 use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
 use crate::db::{self, DbError, Doing, Position, Range, Splitter, Sql};
@@ -29,7 +33,6 @@ use crate::pages::CellScan;
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::log::block::{Shape, read_rows};
-use crate::runner::log::emptied::Defaults;
 use crate::runner::reading::Reading;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::reserved::is_reserved;
@@ -49,13 +52,13 @@ const CONFIRMATIONS_MAX: u32 = 3;
 type Hash = [u8; HASH_BYTES];
 
 /// The inputs of one table.
-pub(super) struct Source {
+struct Source {
     marks: RowStates,
     /// The stored columns that the `UPDATE`s read, apart from the new ones.
     columns: Vec<String>,
-    /// The new columns, and their defaults.
     filled: Vec<String>,
-    defaults: Defaults,
+    /// The ledger's table with the hashes.
+    staged: String,
     /// The number under which the table's first range is stored.
     first: i64,
 }
@@ -65,17 +68,6 @@ struct Stored {
     number: i64,
     through: Position,
     hashes: Vec<u8>,
-}
-
-/// How the rows of a range compare with its hashes.
-#[derive(Default)]
-struct Compared {
-    /// The rows that the range had when it was hashed.
-    rows: u64,
-    /// The rows that have none of the hashes, unless their marks make them catch up anyway.
-    changed: Vec<Key>,
-    /// Whether a row with unchanged inputs has the defaults in all its new cells.
-    has_empty_row: bool,
 }
 
 /// The inputs of all filled tables. The default value watches nothing.
@@ -93,8 +85,8 @@ impl Inputs {
     /// Hashes the inputs of the tables that `updates` write, and stores the hashes. It continues where an earlier run
     /// has stopped.
     pub fn record(runner: &mut Runner<'_, '_>, updates: &[Step]) -> Result<Self> {
-        let any_range = format!("SELECT 1 FROM {}", runner.ledger.table("staged"));
-        let is_resumed = runner.job.conn().has(WHAT, &any_range, [])?;
+        let staged = runner.ledger.table("staged");
+        let is_resumed = runner.job.conn().has(WHAT, &format!("SELECT 1 FROM {staged}"), [])?;
         let data_version = (!is_resumed).then(|| runner.job.session.data_version()).transpose()?;
         let mut sources = Vec::new();
         for (marks, number) in runner.marks.iter().zip(0_i64..) {
@@ -102,7 +94,8 @@ impl Inputs {
             let statements: Vec<_> = own.filter_map(Step::batched).collect();
             let read = statements.iter().flat_map(|batched| &batched.own_reads);
             if !statements.is_empty() {
-                sources.push(Source::new(marks, &read.cloned().collect::<Vec<_>>(), number));
+                let read: Vec<_> = read.cloned().collect();
+                sources.push(Source::new(marks, &read, (&staged, number)));
             }
         }
         sources.iter().try_for_each(|source| source.record(runner))?;
@@ -121,11 +114,15 @@ impl Inputs {
         let tables = self.sources.iter().map(Source::watched).collect();
         let equipment = runner.ledger.equipment(runner.job.options);
         self.watch = CellWatch::begin_before_scan(runner.job, &equipment, tables)?;
-        if self.data_version == Some(runner.job.session.data_version()?) {
+        if self.data_version == Some(runner.job.session.data_version()?)
+            && !runner.has_skipped_resets
+        {
             return Ok(());
         }
         let staged = runner.ledger.table("staged");
-        let hashes = format!("SELECT coalesce(sum(length(data) / {HASH_BYTES}), 0) FROM {staged}");
+        let hashes = format!(
+            "SELECT coalesce(sum(length(data) / {HASH_BYTES}), 0) FROM {staged} WHERE first >= 0"
+        );
         let rows = runner.job.conn().value(WHAT, &hashes, [])?;
         runner.job.pace.stage(Stage::Verifying, 0, rows);
         self.sources.iter().try_for_each(|source| source.confirm(runner))
@@ -171,14 +168,28 @@ impl Inputs {
         table: &str,
         key: &Key,
     ) -> Result<Vec<u8>, DbError> {
-        let source = self.sources.iter().find(|source| source.is_of(table));
-        source.map_or(Ok(Vec::new()), |source| source.read(conn, key, source.list_watched()))
+        let mut cells = Vec::new();
+        if let Some(source) = self.sources.iter().find(|source| source.marks.table.name == table) {
+            let (columns, guards) = (source.list_watched(), Vec::new());
+            let shape = Shape { table: table.to_owned(), verb: Verb::Update, columns, guards };
+            let keep = &mut |_, found: &[u8]| cells = found.to_vec();
+            read_rows(conn, &source.marks.table, &shape, &[key], keep).doing(WHAT)?;
+        }
+        Ok(cells)
     }
 
     /// Records that the rows of `table` at `keys` are computed from the cells that they have now.
     pub fn note(&self, conn: &Connection, table: &str, keys: Vec<Position>) -> Result<(), DbError> {
-        let at = self.sources.iter().position(|source| source.is_of(table));
-        self.watch.as_ref().zip(at).map_or(Ok(()), |(watch, number)| watch.note(conn, number, keys))
+        let at = self.sources.iter().position(|source| source.marks.table.name == table);
+        let Some(at) = at.filter(|_| !keys.is_empty()) else { return Ok(()) };
+        let source @ Source { staged, .. } = &self.sources[at];
+        let [lowest, highest] = source.key_numbers();
+        let sql = format!(
+            "INSERT INTO {staged} SELECT coalesce(min(first) - 1, ?2), ?3 FROM {staged} WHERE first BETWEEN ?1 AND ?2"
+        );
+        let data: Vec<u8> = keys.iter().flat_map(|key| db::encoded(&key.0)).collect();
+        conn.run(WHAT, &sql, (lowest, highest, data))?;
+        self.watch.as_ref().map_or(Ok(()), |watch| watch.note(conn, at, keys))
     }
 }
 
@@ -193,17 +204,29 @@ fn is_too_much(changed: &Changed) -> bool {
 
 impl Source {
     /// Describes the table of `marks`, whose `UPDATE`s `read` these columns. `number` is that of its write log.
-    fn new(marks: &RowStates, read: &[String], number: i64) -> Self {
+    fn new(marks: &RowStates, read: &[String], (staged, number): (&str, i64)) -> Self {
         let (table, bases) = (&marks.table, marks.table.with_bases(read));
         let stored = table.stored_columns().map(|column| column.name.clone());
         let (filled, mut columns): (Vec<_>, Vec<_>) = stored.partition(|name| is_reserved(name));
         columns.retain(|name| bases.contains(name));
-        let defaults = Defaults::of(table, &filled);
-        Self { marks: marks.clone(), columns, filled, defaults, first: number << RANGE_BITS }
+        Self {
+            marks: marks.clone(),
+            columns,
+            filled,
+            staged: staged.to_owned(),
+            first: number << RANGE_BITS,
+        }
     }
 
-    pub fn is_of(&self, table: &str) -> bool {
-        self.marks.table.name == table
+    /// The lowest and the highest number under which a range may be stored.
+    fn range_numbers(&self) -> [i64; 2] {
+        [self.first, self.first + (1 << RANGE_BITS) - 1]
+    }
+
+    /// The same for the keys of rows that have caught up.
+    fn key_numbers(&self) -> [i64; 2] {
+        let [lowest, highest] = self.range_numbers();
+        [!highest, !lowest]
     }
 
     fn list_watched(&self) -> Vec<String> {
@@ -214,31 +237,10 @@ impl Source {
         LoggedTable::of_cells(&self.marks.table, &self.list_watched())
     }
 
-    /// The encoded cells that the row at `key` has in `columns`; none if it does not exist.
-    fn read(&self, conn: &Connection, key: &Key, columns: Vec<String>) -> Result<Vec<u8>, DbError> {
-        let (table, mut cells) = (&self.marks.table, Vec::new());
-        let shape =
-            Shape { table: table.name.clone(), verb: Verb::Update, columns, guards: Vec::new() };
-        read_rows(conn, table, &shape, &[key], &mut |_, found| cells = found.to_vec())
-            .doing(WHAT)?;
-        Ok(cells)
-    }
-
-    /// Whether the row at `key` has the defaults in all its new cells.
-    pub fn is_empty_at(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
-        Ok(self.defaults.are_in(&self.read(conn, key, self.filled.clone())?))
-    }
-
-    /// Whether its mark makes the row at `key` catch up.
-    pub fn is_due(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
-        let mark = self.marks.get(conn, key)?;
-        Ok(mark.is_some_and(|mark| self.marks.is_due(&mark) && mark.note > 0))
-    }
-
     fn record(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
-        let (staged, reading) = (runner.ledger.table("staged"), Reading::new(runner));
-        let numbers = [self.first, self.first + (1 << RANGE_BITS) - 1];
-        let (mut number, start) = match read_last(runner.job.conn(), &staged, numbers)? {
+        let (staged, reading) = (&self.staged, Reading::new(runner));
+        let (mut number, start) = match read_last(runner.job.conn(), staged, self.range_numbers())?
+        {
             Some(last) if last.through.0.is_empty() => return Ok(()),
             Some(last) => (last.number + 1, Some(last.through)),
             None => (self.first, None),
@@ -284,12 +286,13 @@ impl Source {
 
     /// Marks the rows whose inputs differ from their hashes, and those that have lost their new cells.
     fn confirm(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
-        let (staged, reading) = (runner.ledger.table("staged"), Reading::new(runner));
+        self.mark_caught_up(runner)?;
+        let (staged, reading) = (&self.staged, Reading::new(runner));
         let cut: Cut<'_, (Range, Vec<u8>)> = &|hand_out| {
             let mut after = None;
             for number in self.first.. {
                 // If a range is missing, all rows from there on count as changed.
-                let stored = reading.snapshot(|conn| Ok(read_last(conn, &staged, [number; 2])?))?;
+                let stored = reading.snapshot(|conn| Ok(read_last(conn, staged, [number; 2])?))?;
                 let (through, hashes) = stored
                     .map_or((Position(Vec::new()), Vec::new()), |stored| {
                         (stored.through, stored.hashes)
@@ -303,39 +306,68 @@ impl Source {
             Ok(())
         };
         let watched = CellScan::new(runner.job.conn(), &self.marks.table, &self.list_watched())?;
+        let resets = Resets::new(runner, (&self.marks.table, self.filled.clone()), usize::MAX)?;
         let compare = |(range, hashes): (Range, Vec<u8>)| {
-            reading
-                .snapshot(|conn| Ok(self.compare(conn, &watched, &range, hashes.as_chunks().0)?))
+            let hashes = hashes.as_chunks().0;
+            let keys =
+                reading.snapshot(|conn| self.compare(conn, (&watched, &resets), &range, hashes));
+            keys.map(|keys| (hashes.len() as u64, keys))
         };
-        let (threads, mut has_empty_row) = (runner.job.threads(), false);
+        let threads = runner.job.threads();
         std::thread::scope(|scope| {
             let mut changed = Vec::new();
             for compared in ordered(scope, (threads, 4 * threads), cut, &compare)? {
-                let compared = compared?;
-                has_empty_row |= compared.has_empty_row;
-                changed.extend(compared.changed);
-                runner.job.pace.passed(compared.rows);
+                let (rows, keys) = compared?;
+                changed.extend(keys);
+                runner.job.pace.passed(rows);
                 runner.job.wait_while_paused()?;
                 if changed.len() >= BATCH_MARKS {
                     self.mark_in_batches(runner, &std::mem::take(&mut changed))?;
                 }
             }
             self.mark_in_batches(runner, &changed)
-        })?;
-        if has_empty_row { mark_emptied_rows(runner, self) } else { Ok(()) }
+        })
     }
 
-    /// Compares the `watched` cells of the rows in `range` with its `hashes`.
+    /// Marks the rows that have caught up so far, and removes their stored keys.
+    fn mark_caught_up(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        let (staged, numbers) = (&self.staged, self.key_numbers());
+        let lists = format!("FROM {staged} WHERE first BETWEEN ?1 AND ?2");
+        let take = format!(
+            "DELETE FROM {staged} WHERE first = (SELECT min(first) {lists}) RETURNING data"
+        );
+        while runner.job.conn().has(WHAT, &format!("SELECT 1 {lists}"), numbers)? {
+            runner.job.turn()?;
+            runner.transact_drained(None, |conn, _| {
+                let mut marked = 0;
+                while marked < BATCH_MARKS
+                    && let Some(data) =
+                        conn.first(WHAT, &take, numbers, |row| row.get::<_, Vec<u8>>(0))?
+                {
+                    for key in
+                        Position::of_encoded(&data).0.chunks(self.marks.table.scan.terms.len())
+                    {
+                        self.marks.make_due(conn, &Key::at(&Position(key.to_vec())))?;
+                        marked += 1;
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The rows in `range` whose `watched` inputs have none of its `hashes`, or that have lost new cells. It leaves out
+    /// those whose marks make them catch up anyway.
     fn compare(
         &self,
         conn: &Connection,
-        watched: &CellScan,
+        (watched, resets): (&CellScan, &Resets),
         range: &Range,
         hashes: &[Hash],
-    ) -> Result<Compared, DbError> {
+    ) -> Result<Vec<Key>> {
         let width = self.marks.table.scan.terms.len();
-        let (mut next, mut keys, mut compared) =
-            (0, Vec::new(), Compared { rows: hashes.len() as u64, ..Compared::default() });
+        let (mut next, mut keys, mut has_suspect) = (0, Vec::new(), false);
         // A deleted row shifts the later ones by one place, so the search continues where it has found a row.
         let mut places = None::<HashMap<&Hash, usize>>;
         watched.scan(conn, range, &mut |cells| {
@@ -349,20 +381,25 @@ impl Source {
             };
             if let Some(place) = place {
                 next = place + 1;
-                compared.has_empty_row = compared.has_empty_row || self.defaults.are_in(filled);
+                has_suspect = has_suspect || resets.is_suspect(filled);
             } else {
                 keys.push(Key::of(values(cells).take(width).collect::<Vec<_>>().into_iter()));
             }
         })?;
+        if has_suspect {
+            keys.extend(resets.find(conn, range)?);
+        }
+        let mut changed = Vec::new();
         for key in keys {
-            if !self.is_due(conn, &key)? {
-                compared.changed.push(key);
+            let mark = self.marks.get(conn, &key)?;
+            if !mark.is_some_and(|mark| self.marks.is_due(&mark) && mark.note > 0) {
+                changed.push(key);
             }
         }
-        Ok(compared)
+        Ok(changed)
     }
 
-    pub fn mark_in_batches(&self, runner: &mut Runner<'_, '_>, keys: &[Key]) -> Result<()> {
+    fn mark_in_batches(&self, runner: &mut Runner<'_, '_>, keys: &[Key]) -> Result<()> {
         for batch in keys.chunks(BATCH_MARKS) {
             runner.job.turn()?;
             runner.transact_drained(None, |conn, _| {

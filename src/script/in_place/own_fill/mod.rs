@@ -19,7 +19,7 @@ mod inputs;
 pub(crate) mod one_pass;
 pub(crate) mod onlookers;
 pub(crate) mod reservation;
-mod resets;
+pub(crate) mod resets;
 
 use rusqlite::Connection;
 

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use rusqlite::Connection;
 
-use super::{block_of, differing, folded, read_block};
+use super::{block_of, differing, folded};
 use crate::analyse::Verb;
 use crate::db::DbError;
 use crate::runner::log::block::{Block, Entry, Tables};
@@ -80,7 +80,7 @@ impl Changed {
 
     /// Adds the statement's next record.
     pub fn add(&mut self, conn: &Connection, ledger: &Ledger, record: i64) -> Result<(), DbError> {
-        let block = read_block(conn, ledger, record)?;
+        let block = block_of(ledger.record(conn, record)?).unwrap_or_default();
         let has_collation = self.collated_shapes(conn, &block)?;
         let hash = |entry: &Entry, key: &Key| {
             let key = if has_collation[entry.shape] { folded(key) } else { key.clone() };

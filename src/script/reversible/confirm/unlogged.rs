@@ -2,22 +2,18 @@
 //! prepared.
 //!
 //! The [`sums`] show whether there was such a write before a snapshot. A [`CellWatch`] begins before that snapshot, and
-//! lasts until the switch. Each changed row that it finds must have an entry in its table's log. Otherwise the sums are
+//! lasts until the switch. The entries in the logs must add up to each change that it finds. Otherwise the sums are
 //! computed again, and decide.
-
-use std::collections::HashSet;
 
 use rusqlite::Connection;
 
-use super::{Subject, WHAT};
-use crate::db::quote::{list, shown};
-use crate::db::{DbError, Sql};
+use super::Subject;
+use crate::db::quote::{ident, list, shown};
 use crate::job::error::{Result, RunError};
 use crate::reversible::log::{Log, Side};
 use crate::reversible::{blocked, is_same, sums};
 use crate::runner::Runner;
-use crate::runner::unlogged::{CellWatch, Changed, LoggedTable};
-use crate::statement::key::Key;
+use crate::runner::unlogged::{self, CellWatch, Changed, LoggedTable};
 
 /// How often the watch may begin, and how many switches it may refuse, before the rollback stops.
 const BEGINNINGS_MAX: u32 = 4;
@@ -28,8 +24,6 @@ pub(super) struct Watch<'w> {
     /// The logs of the watched tables, each with the numbers of the columns that matter.
     tables: Vec<(&'w Log, Vec<usize>)>,
     cells: Option<CellWatch>,
-    /// For each log, the rowid of its last entry before `cells` took its baseline.
-    ends: Vec<i64>,
     beginnings: u32,
     refusals: u32,
 }
@@ -54,19 +48,14 @@ impl<'w> Watch<'w> {
                 tables.push((log, sums::list_exposed(down, log)));
             }
         }
-        let mut watch =
-            Self { subject, tables, cells: None, ends: Vec::new(), beginnings: 0, refusals: 0 };
+        let mut watch = Self { subject, tables, cells: None, beginnings: 0, refusals: 0 };
         watch.begin_again(runner).map(|()| watch)
     }
 
     fn begin_again(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
         let Subject { down, rollback, .. } = self.subject;
-        (self.cells, self.ends) = (None, self.read_ends(runner.job.conn())?);
-        let watched = self.tables.iter().map(|(log, columns)| {
-            let names: Vec<String> =
-                columns.iter().map(|column| log.columns[*column].clone()).collect();
-            LoggedTable::of_cells(&log.table, &names)
-        });
+        self.cells = None;
+        let watched = self.tables.iter().map(|(log, columns)| describe(log, columns));
         self.cells = CellWatch::begin(runner.job, &down.equipment, watched.collect())?;
 
         let logs: Vec<&Log> = self.tables.iter().map(|(log, _)| *log).collect();
@@ -88,54 +77,18 @@ impl<'w> Watch<'w> {
     /// Reads the latest writes without the lock, so that [`Self::admits`] is short.
     pub fn catch_up(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
         let Some(cells) = &self.cells else { return Ok(()) };
-        let ends = self.read_ends(runner.job.conn())?;
-        match cells.sweep(runner.job)? {
-            Some(changed) if self.are_logged(runner.job.conn(), &changed)? => {
-                for (at, keys) in changed.into_iter().enumerate() {
-                    cells.note(runner.job.conn(), at, keys)?;
-                }
-                self.ends = ends;
-                Ok(())
-            }
-            _ => self.begin_again(runner),
-        }
+        if is_explained(cells.sweep(runner.job)?) { Ok(()) } else { self.begin_again(runner) }
     }
 
-    /// Whether the logs have all rows that were written since the last [`Self::catch_up`]. If not, the caller must call
+    /// Whether the logs have all writes since the last [`Self::catch_up`]. If not, the caller must call
     /// that again. The caller holds the write lock.
     pub fn admits(&mut self, conn: &Connection) -> Result<bool> {
         let Some(cells) = &self.cells else { return Ok(true) };
-        if cells.check(conn)?.map_or(Ok(false), |changed| self.are_logged(conn, &changed))? {
+        if is_explained(cells.check(conn)?) {
             return Ok(true);
         }
         self.refusals += 1;
         if self.refusals > REFUSALS_MAX { Err(self.undecided()) } else { Ok(false) }
-    }
-
-    fn read_ends(&self, conn: &Connection) -> Result<Vec<i64>, DbError> {
-        let last = |log: &Log| format!("SELECT coalesce(max(rowid), 0) FROM main.{}", log.name);
-        self.tables.iter().map(|(log, _)| conn.value(WHAT, &last(log), [])).collect()
-    }
-
-    fn are_logged(&self, conn: &Connection, changed: &Changed) -> Result<bool, DbError> {
-        for (((log, _), end), keys) in self.tables.iter().zip(&self.ends).zip(changed) {
-            if keys.is_empty() {
-                continue;
-            }
-            let columns = log.scan_columns();
-            let [old, new] = [Side::Old, Side::New].map(|side| {
-                let position = list(columns.iter().map(|column| side.column(*column)));
-                format!("SELECT {position} FROM main.{} WHERE rowid > ?1", log.name)
-            });
-            let logged = conn.all(WHAT, &format!("{old} UNION ALL {new}"), [end], |row| {
-                Ok(Key::in_row(row, 0..columns.len()))
-            })?;
-            let logged: HashSet<Key> = logged.into_iter().collect();
-            if !keys.iter().all(|key| logged.contains(&Key::at(key))) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     fn undecided(&self) -> RunError {
@@ -147,4 +100,20 @@ impl<'w> Watch<'w> {
             "repeat the command while the application writes less",
         )
     }
+}
+
+/// Describes the watch of the `columns` with these numbers in the table of `log`.
+fn describe(log: &Log, columns: &[usize]) -> LoggedTable {
+    let names: Vec<String> = columns.iter().map(|column| log.columns[*column].clone()).collect();
+    let cells = LoggedTable::of_cells(&log.table, &names);
+    let linking =
+        (0..log.columns.len()).filter(|at| cells.linking.contains(&ident(&log.columns[*at])));
+    let image: Vec<usize> = log.scan_columns().into_iter().chain(linking).collect();
+    let images =
+        list([Side::Old, Side::New].map(|side| list(image.iter().map(|at| side.column(*at)))));
+    LoggedTable { log: unlogged::Log::Values { name: log.name.clone(), images }, ..cells }
+}
+
+fn is_explained(changed: Option<Changed>) -> bool {
+    changed.is_some_and(|tables| tables.iter().all(Vec::is_empty))
 }

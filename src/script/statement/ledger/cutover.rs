@@ -18,6 +18,7 @@
 //! | `skipped` | for each skipped row its key, and its entry in the list of rows that were left alone |
 //! | `activity` | one row: how many rows have caught up, and how far the present stage is |
 //! | `answers` | what the user's functions have answered: see `cutover/verify/answers.rs` |
+//! | `digests` | the sources before a copy whose values vary: see `cutover/tables/first_digests.rs` |
 //! | `differences` | after a failed proof, the rows that differ |
 //! | `exceptions<i>`, `aside<i>` | of an online alter: see `alter/assumption.rs` and `alter/switch.rs` |
 //! | `suspects` | values that may be duplicates |

@@ -62,9 +62,12 @@ pub(crate) struct Kept {
     pub statistics: Vec<(String, Option<String>, String)>,
     /// The former value of each field of the database's header that the file has set.
     pub header: BTreeMap<String, i64>,
-    /// What the switch has left in the tables that the file has changed; `None` until the run has read that.
+    /// What the switch has left in the tables that the file has changed; `None` if an earlier release has switched.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sums: Option<Sums>,
+    /// The changed tables that [`Self::sums`] lacks, because the run has not yet read them or was killed meanwhile.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsummed: Vec<String>,
     pub rollback: Option<Rollback>,
 }
 

@@ -20,6 +20,7 @@ mod ahead;
 mod buffered;
 mod checkpoint_lock;
 mod clock;
+mod commit_snapshot;
 mod data_sync;
 mod file_pages;
 mod gather;
@@ -50,6 +51,7 @@ pub(super) use self::buffered::take_failed_folder;
 use self::checkpoint_lock::Keeping;
 pub use self::checkpoint_lock::keep_checkpoint_lock;
 pub use self::clock::ShiftedClock;
+pub use self::commit_snapshot::{begin_snapshot_at_commit, take_snapshot_of_commit};
 use self::data_sync::DataSync;
 pub(crate) use self::file_pages::FilePages;
 use self::gather::Gather;
@@ -298,6 +300,7 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
         if at == WRITE_LOCK && flags & ffi::SQLITE_SHM_UNLOCK != 0 {
             methods(db).buffers.gather.borrow_mut().discard();
             methods(db).buffers.wal_growth.borrow_mut().end_transaction();
+            commit_snapshot::before_unlock();
         }
         methods(db).buffers.forget_reads();
         let keeping = &methods(db).buffers.checkpoint_lock;

@@ -1,8 +1,8 @@
 //! Notices a direct write to a refilled search index after the proof. The switch would lose it.
 //!
 //! FTS5 has one row for each entry in an inner table. The triggers only write the entries of rows that are in the log of
-//! their table, so any other change there is a direct write. That needs entries with the rowids of their rows, and it
-//! misses a new text of the same size in an index without content. [`Structures`] covers every index and every write, but
+//! their table, and leave each equal to its row. Any other change there is a direct write. An index without content of
+//! its own has only the sizes of its entries there, or nothing. [`Structures`] covers every index and every write, but
 //! only at times when the application writes no logged row.
 
 use std::collections::HashSet;
@@ -10,11 +10,11 @@ use std::collections::HashSet;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::{Finder, WHAT};
-use crate::cutover::analyse::plan::Plan;
-use crate::cutover::tables::write_log::SourceLog;
+use super::WHAT;
+use crate::cutover::analyse::plan::{CopyLayout, Plan};
+use crate::cutover::tables::write_log::{Images, SourceLog};
 use crate::db::quote::{ident, list};
-use crate::db::{self, Datum, DbError, Doing, KeyKind, Sql, Table};
+use crate::db::{self, Datum, DbError, Doing, Sql, Table};
 use crate::runner::unlogged::LoggedTable;
 
 /// A refilled index, and the log of the table whose triggers write it.
@@ -22,21 +22,26 @@ pub(crate) struct WatchedIndex {
     name: String,
     pub log: String,
     /// The rowid of that table, as SQL.
-    pub rowid: String,
+    rowid: String,
+    /// The condition that the entry with the rowid `_dotfill_id` is that of its row.
+    is_current: String,
 }
 
 impl WatchedIndex {
     pub fn all(plan: &Plan, logs: &[SourceLog<'_>]) -> Vec<Self> {
-        let refilled = plan.copies.iter().filter(|copy| {
-            copy.is_refilled() && !copy.flow.nodes.is_empty() && Finder::of(copy, "").is_none()
-        });
-        let watched = refilled.filter_map(|copy| {
-            let table = plan.root_table(copy);
-            let log = logs.iter().find(|log| log.source.table.name == table.name)?;
-            let (name, log, rowid) = (copy.name.clone(), log.name.clone(), table.scan.columns());
-            (table.key_kind != KeyKind::WithoutRowid).then_some(Self { name, log, rowid })
+        let watched = plan.copies.iter().filter(|copy| copy.flow.keeps_keys).filter_map(|copy| {
+            let CopyLayout::Search(search) = &copy.layout else { return None };
+            let (is_current, table) = (search.is_entry_current.clone()?, plan.root_table(copy));
+            let log = logs.iter().find(|log| log.source.table.name == table.name)?.name.clone();
+            Some(Self { name: copy.name.clone(), log, rowid: table.scan.columns(), is_current })
         });
         watched.collect()
+    }
+
+    /// The query for the rowids of those `images` whose entries are as the triggers leave them.
+    pub fn select_current(&self, images: Images<'_>) -> String {
+        let rowids = images.select(&format!("{} AS _dotfill_id", self.rowid));
+        format!("SELECT _dotfill_id FROM ({rowids}) WHERE {}", self.is_current)
     }
 
     /// Its inner table with the values of the entries, or else the one with their sizes.
@@ -54,7 +59,7 @@ impl WatchedIndex {
         Ok(Some(LoggedTable::of_cells(&table, &columns)))
     }
 
-    /// Whether the log has the rows of all entries whose keys have `changed`.
+    /// Whether the triggers account for all entries whose keys have `changed`.
     pub fn is_explained(&self, conn: &Connection, changed: &[Vec<Datum>]) -> Result<bool, DbError> {
         if changed.is_empty() {
             return Ok(true);
@@ -62,9 +67,15 @@ impl WatchedIndex {
         let sql = format!("SELECT {} FROM main.{}", self.rowid, self.log);
         let logged: HashSet<i64> =
             conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect();
-        Ok(changed
-            .iter()
-            .all(|key| matches!(key[..], [Datum::Integer(id)] if logged.contains(&id))))
+        let is_current =
+            format!("SELECT 1 FROM (SELECT ?1 AS _dotfill_id) WHERE {}", self.is_current);
+        for key in changed {
+            let [Datum::Integer(id)] = key[..] else { return Ok(false) };
+            if !logged.contains(&id) || !conn.has(WHAT, &is_current, [id])? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 
