@@ -125,7 +125,6 @@ impl Runner<'_, '_> {
         self.note_way(&steps, &decision);
         self.note_related_rows(&steps, &decision)?;
         if steps.is_empty() || self.ledger.cutover().is_some_and(cutover::State::is_open) {
-            crate::reversible::record_sums(self)?;
             cutover::tidy(self)?;
         } else {
             // An earlier release's switch may have kept a table's former rows for a rollback. Preserve those first,
