@@ -332,7 +332,7 @@ fn renamed(mut written: Written, ddl: &Ddl) -> Written {
             written.rows.updates.insert(to.to_string());
         }
         Ddl::Drop { kind, name } if kind == "table" && is_about(name) => {
-            written.table = SqlName::default()
+            written.table = SqlName::default();
         }
         _ => {}
     }

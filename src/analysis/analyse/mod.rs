@@ -298,7 +298,7 @@ impl Batched {
             // A column is named with its schema: any read may be one of another row.
             _ => {
                 self.own_reads =
-                    self.other_reads.get(table.name.as_str()).cloned().unwrap_or_default()
+                    self.other_reads.get(table.name.as_str()).cloned().unwrap_or_default();
             }
         }
         checked

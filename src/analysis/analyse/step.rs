@@ -167,7 +167,7 @@ impl Step {
             return self.ddl().cloned();
         }
         let name = Creation::of(&self.sql)?.table;
-        Some(Ddl::Create { kind: "table".to_owned(), name: name.into() })
+        Some(Ddl::Create { kind: "table".to_owned(), name })
     }
 
     /// The name that the statement gives to a table, an index, a view or a trigger, even a temporary one.

@@ -59,9 +59,9 @@ pub(super) fn add_small_tables(
         let bytes = (cells <= cells_left).then(|| conn.value(WHAT, &size, [])).transpose()?;
         if let Some(bytes) = bytes.filter(|bytes: &u64| *bytes <= bytes_left) {
             (cells_left, bytes_left) = (cells_left - cells, bytes_left - bytes);
-            sums.insert(log.table.name.clone(), read_table(conn, log, true)?);
+            sums.insert(log.table.name.to_string(), read_table(conn, log, true)?);
         } else {
-            kept.unsummed.push(log.table.name.clone());
+            kept.unsummed.push(log.table.name.to_string());
         }
     }
     kept.sums = Some(sums);
@@ -121,7 +121,7 @@ impl SwitchSums {
         let mut read = move || {
             if sums_ref.is_none() {
                 let mut logs = Log::read_all(reader_ref, names, &kept.logged)?;
-                logs.retain(|log| kept.unsummed.contains(&log.table.name));
+                logs.retain(|log| kept.unsummed.iter().any(|name| *name == log.table.name));
                 *sums_ref = Some(read_tables(reader_ref, names, logs.iter())?);
             }
             Result::Ok(())

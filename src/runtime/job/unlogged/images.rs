@@ -119,7 +119,9 @@ pub(super) fn find_missing(
                     |linking: &&Vec<u8>| known.get(*linking).is_none_or(|mark| *mark > needed);
                 lacking.extend(images.filter(is_lacking).cloned());
             }
-            marks.into_iter().for_each(|(linking, mark)| add_mark(&mut known, linking, mark));
+            for (linking, mark) in marks {
+                add_mark(&mut known, linking, mark);
+            }
             after = before;
         }
         missing.extend(lacking.iter().map(|linking| decode(&[key, linking].concat())));

@@ -1,7 +1,7 @@
 //! Collects the changed rows of a table, and keeps what the caller has noted in a private database.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Transaction};
@@ -105,9 +105,9 @@ impl<'c> ChangedRows<'c> {
                 if former != cells::read_row(self.conn, logged, &key)?.1 {
                     cells::add_changed(&self.notes, self.table, &key, former)?;
                 }
-            } else if !self.formers.contains_key(&key) {
-                let former = logged.read_state(old, &key)?;
-                self.formers.insert(key, former);
+            } else if let btree_map::Entry::Vacant(entry) = self.formers.entry(key) {
+                let former = logged.read_state(old, entry.key())?;
+                entry.insert(former);
             }
         }
         Ok(())

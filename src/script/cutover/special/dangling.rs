@@ -86,7 +86,7 @@ impl Child {
                 let former_name = |name: &String| {
                     let at =
                         shape.columns.iter().position(|one| one.name.eq_ignore_ascii_case(name));
-                    Some(source.columns[(*object.origins.get(at?)?)?].name.to_string())
+                    Some(source.columns[(*object.origins.get(at?)?)?].name.clone())
                 };
                 let columns = key.columns.iter().map(former_name).collect::<Option<_>>()?;
                 Some((source.table.name.clone(), columns))

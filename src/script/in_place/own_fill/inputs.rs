@@ -171,7 +171,7 @@ impl Inputs {
         let mut cells = Vec::new();
         if let Some(source) = self.sources.iter().find(|source| source.marks.table.name == table) {
             let (columns, guards) = (source.list_watched(), Vec::new());
-            let shape = Shape { table: table.to_owned(), verb: Verb::Update, columns, guards };
+            let shape = Shape { table: table.into(), verb: Verb::Update, columns, guards };
             let keep = &mut |_, found: &[u8]| cells = found.to_vec();
             read_rows(conn, &source.marks.table, &shape, &[key], keep).doing(WHAT)?;
         }

@@ -156,8 +156,8 @@ impl Resets {
             if !self.ends.lock().contains_key(record) {
                 let block = read_block(conn, (&self.id, &self.ledger), *record)?;
                 let last = block.entries.last();
-                let end =
-                    last.map(|last| (block.shapes[last.shape].table.clone(), last.key.position()));
+                let end = last
+                    .map(|last| (block.shapes[last.shape].table.to_string(), last.key.position()));
                 self.ends.lock().insert(*record, end);
             }
             if let Some(end) = self.ends.lock()[record].clone() {

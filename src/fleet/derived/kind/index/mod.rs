@@ -55,7 +55,7 @@ impl IndexTarget {
         format!(
             "CREATE {unique}INDEX {} ON {} ({}){}",
             ident(&self.name),
-            if self.has_bare_table { self.table.name.clone() } else { self.table.sql() },
+            if self.has_bare_table { self.table.name.to_string() } else { self.table.sql() },
             self.listed,
             filter.map_or_else(String::new, |filter| format!(" WHERE {filter}"))
         )

@@ -33,7 +33,12 @@ impl WatchedIndex {
             let CopyLayout::Search(search) = &copy.layout else { return None };
             let (is_current, table) = (search.is_entry_current.clone()?, plan.root_table(copy));
             let log = logs.iter().find(|log| log.source.table.name == table.name)?.name.clone();
-            Some(Self { name: copy.name.as_str().into(), log, rowid: table.scan.columns(), is_current })
+            Some(Self {
+                name: copy.name.as_str().into(),
+                log,
+                rowid: table.scan.columns(),
+                is_current,
+            })
         });
         watched.collect()
     }
