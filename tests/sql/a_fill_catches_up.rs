@@ -474,7 +474,9 @@ fn a_replace_without_triggers_between_two_updates_catches_up() {
             let report = run_beside(&scene, |conn| {
                 let has_passed = "SELECT max(filled) FROM _dotfill_changes";
                 if !is_replaced && conn.query_row(has_passed, [], |row| row.get(0)).unwrap() {
-                    [10, 500, 1000].into_iter().for_each(|id| replace_unseen(conn, id));
+                    for id in [10, 500, 1000] {
+                        replace_unseen(conn, id);
+                    }
                     is_replaced = true;
                 }
             });
