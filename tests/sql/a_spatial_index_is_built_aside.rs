@@ -72,6 +72,23 @@ fn a_row_that_the_application_adds_meanwhile_stays() {
 }
 
 #[test]
+fn an_entry_that_a_trigger_deletes_meanwhile_stays_deleted() {
+    let trigger =
+        "CREATE TRIGGER gone AFTER DELETE ON points BEGIN DELETE FROM Boxes WHERE id = old.id; END";
+    let mut scene = SqlFile::in_place(&format!("{}; {CREATE}; {trigger}", points(5000)), FILL);
+    scene.options.tuning.batch_rows_max = 500;
+    let conn = connect(&scene.db);
+    let has_begun = format!("SELECT ({ASIDE}) > 0 OR EXISTS (SELECT 1 FROM boxes)");
+    let monitor = AfterCommit(Mutex::new(move || {
+        if conn.query_row(&has_begun, [], |row| row.get(0)).unwrap() {
+            conn.execute("DELETE FROM points WHERE id = 1", []).unwrap();
+        }
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+    assert_eq!(scene.read("SELECT count(*) || ' ' || min(id) FROM boxes"), "4999 2");
+}
+
+#[test]
 fn a_stopped_fill_begins_again_or_is_rolled_back() {
     use std::sync::atomic::Ordering::Relaxed;
 

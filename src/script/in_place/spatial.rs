@@ -17,6 +17,7 @@ use super::staged::{self, Evaluated, Spill};
 use super::write::{Source, Writer};
 use crate::analyse::rehearse::place;
 use crate::analyse::{Batched, Verb};
+use crate::db::effects::application_triggers;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::schema::{Object, Objects};
@@ -28,6 +29,7 @@ use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::state::Counters;
 use crate::job::thresholds::thresholds;
+use crate::migration::script::ParsedSql;
 use crate::runner::reading::Reading;
 use crate::runner::{Runner, aside};
 use crate::statement::key::bind;
@@ -83,11 +85,16 @@ struct Tree {
 }
 
 impl Tree {
-    /// Returns `None` unless `table` is an empty R-Tree whose inner tables have neither indexes nor triggers.
+    /// Returns `None` unless `table` is an empty R-Tree that no trigger names, and whose inner tables have neither indexes
+    /// nor triggers. A trigger that updates or deletes an entry during the build would not find it.
     fn find(conn: &Connection, table: &str) -> Result<Option<Self>, DbError> {
         let Some([_, name, definition]) = db::relation(conn, table)? else { return Ok(None) };
         let form = CreateVirtualTable::parse(&definition);
         if !form.is_some_and(|form| MODULES.contains(&form.module.as_str())) {
+            return Ok(None);
+        }
+        let mut triggers = application_triggers(conn)?.into_iter();
+        if triggers.any(|trigger| ParsedSql::new(trigger.sql.as_str()).mentions(&[&name])) {
             return Ok(None);
         }
         let tree = Self { name, definition };
