@@ -212,8 +212,10 @@ impl Runner<'_, '_> {
         repeating::make_way(self.job, &needs)
     }
 
-    /// Before `steps` take effect, stores two facts in the ledger: which derived columns of other migrations are on
-    /// tables that the switch replaces, and which rows that foreign keys refer to are already missing.
+    /// Before `steps` take effect, the ledger records:
+    ///
+    /// - the derived columns of other migrations on the tables that the switch replaces;
+    /// - the parent rows of foreign keys that are already missing.
     fn note_related_rows(&mut self, steps: &[Step], decision: &Decision) -> Result<()> {
         let is_in_place =
             matches!(decision, Decision::InPlace { .. } | Decision::Maintenance { .. });

@@ -322,7 +322,7 @@ pub(crate) fn rehearse(runner: &Runner<'_, '_>, scratch: &Connection) -> Result<
     Ok(())
 }
 
-/// Builds the postponed indexes that need not wait for the first of the `later` statements.
+/// Builds each postponed index that the remaining statements, `later`, give no further reason to postpone.
 pub(crate) fn build_due(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<()> {
     if runner.ledger.current().is_some() && !later.is_empty() {
         return Ok(());

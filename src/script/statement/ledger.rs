@@ -261,7 +261,8 @@ impl Ledger {
         found.map_or_default(|(_, method)| method.clone())
     }
 
-    /// The ledger of a file that has not begun. Its `'now'` is the present time.
+    /// The ledger of a file that has not begun. It saves the present time, which the file's statements get for
+    /// `'now'`.
     pub fn new(conn: &Connection) -> Result<Self, DbError> {
         let now = conn.value("read the time", "SELECT strftime('%Y-%m-%d %H:%M:%f')", [])?;
         let settings = Settings { now, keeps_undo: true, ..Settings::default() };
