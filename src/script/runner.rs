@@ -43,8 +43,6 @@ pub(super) struct Runner<'r, 'a> {
     pub drain: Drain,
     /// Set during an own fill, which ends if the application outruns it.
     pub lag: Option<Lag>,
-    /// Whether an own fill has skipped rows that seem to have lost values, and that have no marks yet.
-    pub has_skipped_resets: bool,
     /// Rows that this process has written.
     pub rows_written: u64,
     /// Those of them that are in copies which have not switched, and go if those are discarded.
@@ -86,7 +84,6 @@ impl<'r, 'a> Runner<'r, 'a> {
             marks: Vec::new(),
             drain: Drain::default(),
             lag: None,
-            has_skipped_resets: false,
             rows_written: 0,
             rows_in_copies: 0,
             route: Route::Local,

@@ -488,6 +488,18 @@ fn a_replace_without_triggers_between_two_updates_catches_up() {
     }
 }
 
+/// The first `UPDATE` leaves `a` empty in some rows, which then look as if a `REPLACE` had emptied them.
+#[test]
+fn a_row_that_only_seems_to_have_lost_a_value_gets_every_statement() {
+    let file = "ALTER TABLE t ADD a INT; ALTER TABLE t ADD b INT; ALTER TABLE t ADD c INT;
+        UPDATE t SET a = nullif(n % 3, 0), b = n; UPDATE t SET b = b + 1;
+        UPDATE t SET c = coalesce(a, -1); UPDATE t SET a = 7";
+    let (scene, model) = (SqlFile::new(HUNDRED, file), SqlFile::new(HUNDRED, file));
+    assert_caught_up(&run_beside(&scene, |_| {}).unwrap());
+    model.write(file);
+    assert_same(&contents(&scene.db), &contents(&model.db), &file);
+}
+
 #[test]
 fn a_replace_without_triggers_of_a_row_that_has_caught_up_in_an_earlier_run_catches_up() {
     let (scene, model) = (SqlFile::new(HUNDRED, DOUBLE), SqlFile::new(HUNDRED, DOUBLE));

@@ -55,9 +55,8 @@ struct Walk<'w> {
     /// and foreign keys are off, so that `SQLite` will not check that.
     parents: Option<Parents>,
     marks: Vec<RowStates>,
-    /// Finds the rows that an own fill must skip, and whether it has found any.
+    /// Finds the rows that seem to have lost values of their new columns. An own fill must skip those.
     resets: Option<Resets>,
-    has_resets: AtomicBool,
     feed: Option<Feed>,
     /// The table's b-tree, if the readers draft its new leaves.
     tree: Option<Arc<Tree>>,
@@ -99,11 +98,9 @@ impl Walk<'_> {
                 driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let mut skipped = skipped.transpose()?.unwrap_or_default();
-            if let Some(resets) = &self.resets {
-                let found = resets.find(conn, range)?;
-                self.has_resets.fetch_or(!found.is_empty(), Ordering::Relaxed);
-                skipped.extend(found);
-            }
+            let reset_rows = self.resets.as_ref().map(|resets| resets.find(conn, range));
+            let reset_rows = reset_rows.transpose()?.unwrap_or_default();
+            skipped.extend(reset_rows.iter().cloned());
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query, skipped: &skipped };
             let mut piece =
@@ -121,7 +118,7 @@ impl Walk<'_> {
                 edits::draft((conn, read_at), (tree, feed, Source::Ranges), &mut piece)?;
             }
             took = began.elapsed();
-            Ok(Piece { last_write_id, others_seen, ..piece })
+            Ok(Piece { last_write_id, others_seen, reset_rows, ..piece })
         };
         let mut answers = query.calls.resolver(reading.ask_options());
         let pass = || reading.snapshot(&mut evaluate);
@@ -142,7 +139,7 @@ impl Walk<'_> {
         if recheck::needs_answers(self.batched, &self.marks) {
             piece.answers = answers.into();
         }
-        self.was_empty.store(piece.waiting() == 0, Ordering::Relaxed);
+        self.was_empty.store(piece.waiting() + piece.reset_rows.len() == 0, Ordering::Relaxed);
         self.grain.store(
             u64::try_from(by_time)
                 .unwrap_or(u64::MAX)
@@ -207,7 +204,6 @@ pub(super) fn walk(
         .then(|| writer.parents.clone()),
         marks: runner.marks.clone(),
         resets: Resets::before(runner, writer.step.position, batched)?,
-        has_resets: AtomicBool::new(false),
         feed: writer.feed.clone(),
         tree,
         edits_every_row,
@@ -274,7 +270,6 @@ pub(super) fn walk(
             must_write = has_calls && rest.is_some();
             Ok(Some(piece))
         });
-        runner.has_skipped_resets |= walk.has_resets.load(Ordering::Relaxed);
         reading.leave.store(done.is_err(), Ordering::Relaxed);
         done
     })

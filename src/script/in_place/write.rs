@@ -277,7 +277,7 @@ impl<'w> Writer<'w> {
 
     fn has_room(&self, rows: u64, passed_max: u64) -> bool {
         let sum = |measure: fn(&Piece) -> u64| self.queue.iter().map(measure).sum::<u64>();
-        sum(|piece| piece.waiting() as u64) < rows
+        sum(|piece| (piece.waiting() + piece.reset_rows.len()) as u64) < rows
             && sum(|piece| piece.range.as_ref().map_or(0, |range| range.rows)) < passed_max
             && sum(|piece| piece.proposals.size() as u64) < GATHER_BYTES as u64
     }

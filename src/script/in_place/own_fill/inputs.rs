@@ -114,9 +114,7 @@ impl Inputs {
         let tables = self.sources.iter().map(Source::watched).collect();
         let equipment = runner.ledger.equipment(runner.job.options);
         self.watch = CellWatch::begin_before_scan(runner.job, &equipment, tables)?;
-        if self.data_version == Some(runner.job.session.data_version()?)
-            && !runner.has_skipped_resets
-        {
+        if self.data_version == Some(runner.job.session.data_version()?) {
             return Ok(());
         }
         let staged = runner.ledger.table("staged");
@@ -178,7 +176,8 @@ impl Inputs {
         Ok(cells)
     }
 
-    /// Records that the rows of `table` at `keys` are computed from the cells that they have now.
+    /// Records that the rows of `table` at `keys` have just caught up. It stores their keys for a later run, and tells
+    /// the watch that their present cells need no further catching up.
     pub fn note(&self, conn: &Connection, table: &str, keys: Vec<Position>) -> Result<(), DbError> {
         let at = self.sources.iter().position(|source| source.marks.table.name == table);
         let Some(at) = at.filter(|_| !keys.is_empty()) else { return Ok(()) };

@@ -2,8 +2,8 @@
 //! triggers does that.
 //!
 //! Such a cell holds its default, and the last undo block that has written the cell disagrees with the row. The fill looks
-//! for that after its batches. A statement that reads new columns also skips such rows, because its own block would hide
-//! the loss.
+//! for that after its batches. A statement that reads new columns also skips such rows and marks them for catching up,
+//! because its own block or a later one would hide the loss.
 
 use std::collections::{HashMap, HashSet};
 

@@ -35,6 +35,9 @@ impl Batch<'_> {
         {
             self.stored.failure = Some((next.key.clone(), error.clone()));
         }
+        if let Some(marks) = self.driver().filter(|_| piece.next == 0) {
+            piece.reset_rows.iter().try_for_each(|key| marks.make_due(conn, key))?;
+        }
         self.stored.ends.push(end);
         let taken = (end - piece.next) as u64;
         match &piece.range {
