@@ -95,7 +95,8 @@ pub fn resolve_index(conn: &Connection, at: At<'_>, change: &IndexChange) -> Res
     }
     if environment.corrosion && replicated {
         let name = &target.table.name;
-        target.has_bare_table = spell_table(conn, name)?.is_some_and(|agents| agents != *name);
+        target.has_bare_table =
+            spell_table(conn, name)?.is_some_and(|agents| agents != name.as_str());
     }
     target.shape = case.shape(&target, &planned)?;
     let found = Found::look(conn, &target)?;
