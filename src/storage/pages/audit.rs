@@ -246,15 +246,17 @@ pub(crate) fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
     match bytes {
         [only @ ..0x80, rest @ ..] => Some((digit(only), rest)),
         [high, low @ ..0x80, rest @ ..] => Some((digit(high) << 7 | digit(low), rest)),
+        [high, middle, low @ ..0x80, rest @ ..] => {
+            Some((digit(high) << 14 | digit(middle) << 7 | digit(low), rest))
+        }
+        [highest, high, middle, low @ ..0x80, rest @ ..] => {
+            Some((digit(highest) << 21 | digit(high) << 14 | digit(middle) << 7 | digit(low), rest))
+        }
         _ => split_long_varint(bytes),
     }
 }
 
 fn split_long_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    if let [high @ 0x80..=0xff, middle @ 0x80..=0xff, low @ ..0x80, rest @ ..] = bytes {
-        let above = usize::from(high - 0x80) << 7 | usize::from(middle - 0x80);
-        return Some((above << 7 | usize::from(*low), rest));
-    }
     let continued = bytes.iter().take(8).take_while(|byte| **byte >= 0x80).count();
     let (last, rest) = bytes[continued..].split_first()?;
     let high = bytes[..continued].iter().fold(0, |sum, byte| sum << 7 | usize::from(byte - 0x80));

@@ -21,6 +21,7 @@ impl Builder {
         let Format { page_bytes, usable_bytes } = format;
         let bytes = vec![0; page_bytes];
         let mut page = Self { shape, usable_bytes, bytes, count: 0, content: usable_bytes };
+        page.bytes[0] = shape.byte();
         page.write_header();
         page
     }
@@ -58,7 +59,7 @@ impl Builder {
     }
 
     pub fn clear(&mut self) {
-        self.bytes.fill(0);
+        self.bytes[1..].fill(0);
         self.count = 0;
         self.content = self.usable_bytes;
         self.write_header();
@@ -164,7 +165,6 @@ impl Builder {
 
     #[inline]
     fn write_header(&mut self) {
-        self.bytes[0] = self.shape.byte();
         self.write_u16(3, self.count);
         self.write_u16(5, self.content);
     }
@@ -186,12 +186,39 @@ pub(super) fn rowid_divider(rowid: i64) -> Vec<u8> {
 /// The length of `value` as a varint.
 #[inline]
 pub(super) fn varint_bytes(value: u64) -> usize {
-    ((value | 1).ilog2() as usize / 7 + 1).min(9)
+    // Neighbouring rows mostly take the same branch, which costs less than counting the bits.
+    match value {
+        ..0x80 => 1,
+        0x80..0x4000 => 2,
+        0x4000..0x20_0000 => 3,
+        0x20_0000..0x1000_0000 => 4,
+        _ => (value.ilog2() as usize / 7 + 1).min(9),
+    }
 }
 
 /// Writes a varint at the start of `to`, and returns the bytes after it.
+#[expect(clippy::inline_always, reason = "a call costs more than a short varint")]
+#[inline(always)]
+pub(super) fn write_varint(value: u64, to: &mut [u8]) -> &mut [u8] {
+    let more = |shift: u32| (value >> shift).to_le_bytes()[0] | 0x80;
+    let last = value.to_le_bytes()[0] & 0x7f;
+    match value {
+        ..0x80 => write_bytes([last], to),
+        0x80..0x4000 => write_bytes([more(7), last], to),
+        0x4000..0x20_0000 => write_bytes([more(14), more(7), last], to),
+        0x20_0000..0x1000_0000 => write_bytes([more(21), more(14), more(7), last], to),
+        _ => write_long_varint(value, to),
+    }
+}
+
 #[inline]
-pub(super) fn write_varint(mut value: u64, to: &mut [u8]) -> &mut [u8] {
+fn write_bytes<const N: usize>(bytes: [u8; N], to: &mut [u8]) -> &mut [u8] {
+    let (first, rest) = to.split_first_chunk_mut().expect("a varint has room");
+    *first = bytes;
+    rest
+}
+
+fn write_long_varint(mut value: u64, to: &mut [u8]) -> &mut [u8] {
     let (varint, rest) = to.split_at_mut(varint_bytes(value));
     let last_bits = if varint.len() == 9 { 8 } else { 7 };
     let (last, leading) = varint.split_last_mut().expect("a varint has a byte");
@@ -202,4 +229,20 @@ pub(super) fn write_varint(mut value: u64, to: &mut [u8]) -> &mut [u8] {
         value >>= 7;
     }
     rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pages::format::read_varint;
+
+    #[test]
+    fn varints_of_every_length_are_read_back() {
+        for value in (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits, u64::MAX >> bits]) {
+            let (mut bytes, mut end) = ([0; 12], 0);
+            let length = 12 - write_varint(value, &mut bytes).len();
+            assert_eq!(read_varint(&bytes, &mut end), Some(value));
+            assert_eq!([length, varint_bytes(value)], [end; 2], "{value}");
+        }
+    }
 }

@@ -119,35 +119,40 @@ impl Packer {
     ///
     /// # Panics
     /// If the rowid is not above the previous one.
+    #[inline]
     pub fn push(&mut self, rowid: i64, record: &[u8]) {
-        let has_rowids = self.done.shape.has_rowids;
-        let rowid = has_rowids.then_some(rowid);
-        assert!(!has_rowids || self.last_rowid < rowid, "rowids are packed in ascending order");
-        let previous = std::mem::replace(&mut self.last_rowid, rowid);
+        let Size { local_bytes, cell_bytes } = self.measure(rowid, record);
+        let rowid = self.done.shape.has_rowids.then_some(rowid);
+        assert!(rowid.is_none() || self.last_rowid < rowid, "rowids are packed in ascending order");
         self.done.rows += 1;
+        if local_bytes == record.len() && self.page.fits(cell_bytes) {
+            write_head(record, rowid, self.page.add(cell_bytes)).copy_from_slice(record);
+        } else {
+            self.push_beyond_leaf(rowid, record, &Size { local_bytes, cell_bytes });
+        }
+        self.last_rowid = rowid;
+    }
 
-        let Size { local_bytes, cell_bytes } = self.measure(rowid.unwrap_or(0), record);
+    /// Adds a record that needs the next leaf, or overflow pages.
+    fn push_beyond_leaf(&mut self, rowid: Option<i64>, record: &[u8], size: &Size) {
+        let Size { local_bytes, cell_bytes } = *size;
         let (local, spilled) = record.split_at(local_bytes);
         let spill = (!spilled.is_empty()).then(|| self.keep_spilled(spilled));
         let is_full = !self.page.fits(cell_bytes);
         if is_full {
             self.end_leaf();
-            if let Some(last) = previous.map(i64::cast_unsigned) {
+            if let Some(last) = self.last_rowid.map(i64::cast_unsigned) {
                 write_varint(last, self.add_divider(varint_bytes(last)));
             }
         }
-        let cell = if is_full && !has_rowids {
+        let cell = if is_full && rowid.is_none() {
             self.add_divider(cell_bytes)
         } else {
             self.leaf.has_overflow |= spill.is_some();
             self.page.add(cell_bytes)
         };
 
-        let mut rest = write_varint(record.len() as u64, cell);
-        if let Some(rowid) = rowid {
-            rest = write_varint(rowid.cast_unsigned(), rest);
-        }
-        let (payload, pointer) = rest.split_at_mut(local_bytes);
+        let (payload, pointer) = write_head(record, rowid, cell).split_at_mut(local_bytes);
         payload.copy_from_slice(local);
         if let Some(spill) = spill {
             pointer.copy_from_slice(&spill.to_be_bytes());
@@ -201,6 +206,17 @@ impl Packer {
         self.done.pages.extend_from_slice(self.page.bytes());
         self.done.notes.push(std::mem::take(&mut self.leaf));
         self.page.clear();
+    }
+}
+
+/// Writes the numbers with which the `cell` of a record begins. Returns the rest of that cell.
+#[expect(clippy::inline_always, reason = "it runs for each row")]
+#[inline(always)]
+fn write_head<'c>(record: &[u8], rowid: Option<i64>, cell: &'c mut [u8]) -> &'c mut [u8] {
+    let rest = write_varint(record.len() as u64, cell);
+    match rowid {
+        Some(rowid) => write_varint(rowid.cast_unsigned(), rest),
+        None => rest,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Spares a connection the reads of pages that it replaces whole. `sqlite_dbpage` reads each page before it writes it, and
 //! the cache is empty after any commit of another connection.
 //!
-//! The VFS answers such a read with a *placeholder*: a random number, and zeros.
+//! The VFS answers such a read with a *placeholder*: a random number, followed by whatever the buffer held.
 //!
 //! # Invariants
 //! - Only the statement that replaces a page runs meanwhile, and only its first read gets a placeholder.
@@ -32,7 +32,6 @@ static PLACEHOLDER: LazyLock<[u8; 16]> = LazyLock::new(|| {
 });
 
 pub(super) fn fill_placeholder(page: &mut [u8]) {
-    page.fill(0);
     page.iter_mut().zip(*PLACEHOLDER).for_each(|(to, byte)| *to = byte);
 }
 

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::cursor::Cursor;
 use super::read_back::{RowKind, Sample};
-use super::record::{Record, StoredKey, compare, count_fields};
+use super::record::{Record, StoredKey, compare};
 use super::tree::Tree;
 use super::{Edit, audit};
 use crate::db::{self, DbError};
@@ -244,18 +244,15 @@ impl<'d> Drafter<'d> {
         let key = rowid.map_or(StoredKey::Record(record), StoredKey::Rowid);
         let mut is_replaced = false;
         while self.next < end {
-            let edit = &self.edits[self.next];
-            match compare(edit.key, key)? {
+            match compare(self.edits[self.next].key, key)? {
                 std::cmp::Ordering::Less => self.add_record(),
                 std::cmp::Ordering::Greater => break,
                 std::cmp::Ordering::Equal => {
                     let start = self.cells.bytes.len();
-                    is_replaced = !self.tree.adds
-                        && cell.spilled_bytes == 0
-                        && self.record.set_fields(&self.tree.fields, record, edit).is_some()
-                        && self.record.write_cell(rowid, usable, &mut self.cells.bytes).is_some();
+                    let fields = self.edit_record((rowid, record), cell.spilled_bytes == 0);
+                    is_replaced = fields.is_some();
                     if !is_replaced || self.cells.bytes[start..] != bytes[..cell.end] {
-                        self.note_change(is_replaced.then(|| count_fields(record)));
+                        self.note_change(fields);
                     }
                     self.finish_edit(is_replaced);
                     break;
@@ -270,12 +267,22 @@ impl<'d> Drafter<'d> {
         Some(())
     }
 
+    /// Appends the cell that the next edit makes of a `former` row. Returns the number of fields that the row had, or
+    /// `None` if the edit is declined.
+    #[inline]
+    fn edit_record(&mut self, former: (Option<i64>, &[u8]), is_whole: bool) -> Option<usize> {
+        let edit = self.edits.get(self.next).filter(|_| is_whole && !self.tree.adds)?;
+        let fields = self.record.set_fields(&self.tree.fields, former.1, edit)?;
+        self.record.write_cell(former, self.format.usable_bytes, &mut self.cells.bytes)?;
+        Some(fields)
+    }
+
     /// Takes the next edit, whose key no record has.
     fn add_record(&mut self) {
         let usable = self.format.usable_bytes;
         let is_added = self.tree.adds
             && self.record.set_all(&self.tree.fields, &self.edits[self.next]).is_some()
-            && self.record.write_cell(None, usable, &mut self.cells.bytes).is_some();
+            && self.record.write_cell((None, &[]), usable, &mut self.cells.bytes).is_some();
         self.note_change(is_added.then_some(0));
         self.finish_edit(is_added);
     }

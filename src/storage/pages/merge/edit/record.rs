@@ -1,6 +1,7 @@
 //! Encodes the cell of an edited or added record, and compares keys with stored ones.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use rusqlite::types::ValueRef;
 
@@ -82,40 +83,50 @@ fn compare_fields(key: &[u8], record: &[u8]) -> Option<Ordering> {
     Some(Ordering::Equal)
 }
 
-/// The number of values in a record. Each number in its header ends with a byte below 128.
-#[inline]
-pub(super) fn count_fields(record: &[u8]) -> usize {
-    let mut start = 0;
-    let end = read_varint(record, &mut start).and_then(|end| usize::try_from(end).ok());
-    let kinds = end.and_then(|end| record.get(start..end)).unwrap_or_default();
-    kinds.iter().filter(|byte| **byte < 0x80).count()
-}
-
 /// A record under construction.
 #[derive(Default)]
 pub(super) struct Record {
     kinds: Vec<u8>,
     body: Vec<u8>,
+    /// The fields before the first edited one, which are not copied until the cell is written: their serial types and
+    /// their values, as places in the former record.
+    kept: [Range<usize>; 2],
 }
 
 impl Record {
-    /// Becomes `former` with the fields that `edit` sets. Returns `None` to decline the edit.
-    pub fn set_fields(&mut self, fields: &[Field], former: &[u8], edit: &Edit<'_>) -> Option<()> {
+    /// Becomes `former` with the fields that `edit` sets. Returns the number of fields of `former`, or `None` to decline
+    /// the edit.
+    #[inline]
+    pub fn set_fields(
+        &mut self,
+        fields: &[Field],
+        former: &[u8],
+        edit: &Edit<'_>,
+    ) -> Option<usize> {
         self.clear();
         let mut at = 0;
         let mut offset = usize::try_from(read_varint(former, &mut at)?).ok()?;
         let header = former.get(..offset)?;
+        let (first_kind, mut count) = (at, 0);
+        while at < header.len() && fields.get(count).is_some_and(|field| field.given.is_none()) {
+            offset = offset.checked_add(size_of_value(read_kind(header, &mut at)?)?)?;
+            count += 1;
+        }
+        self.kept = [first_kind..at, header.len()..offset];
+
         // Everything before these two places is in the new record.
         let (mut kinds_done, mut body_done) = (at, offset);
-        for field in fields {
+        for field in &fields[count..] {
             let (kind_at, value_at) = (at, offset);
-            let kind = if at < header.len() { Some(read_varint(header, &mut at)?) } else { None };
+            let kind = if at < header.len() { Some(read_kind(header, &mut at)?) } else { None };
             offset = offset.checked_add(kind.map_or(Some(0), size_of_value)?)?;
+            count += usize::from(kind.is_some());
             if kind.is_some() && field.given.is_none() {
                 continue;
+            } else if kinds_done < kind_at {
+                self.kinds.extend_from_slice(header.get(kinds_done..kind_at)?);
+                self.body.extend_from_slice(former.get(body_done..value_at)?);
             }
-            self.kinds.extend_from_slice(header.get(kinds_done..kind_at)?);
-            self.body.extend_from_slice(former.get(body_done..value_at)?);
             (kinds_done, body_done) = (at, offset);
 
             let mut value = match kind {
@@ -129,10 +140,13 @@ impl Record {
             self.push(value, field);
         }
         if kinds_done < header.len() || body_done != former.len() {
-            self.kinds.extend_from_slice(header.get(kinds_done..)?);
+            let kinds = header.get(kinds_done..)?;
+            // Each number in a header ends with a byte below 128.
+            count += kinds.iter().filter(|byte| **byte < 0x80).count();
+            self.kinds.extend_from_slice(kinds);
             self.body.extend_from_slice(former.get(body_done..)?);
         }
-        Some(())
+        Some(count)
     }
 
     /// Becomes the record that `edit` adds. Returns `None` to decline the edit.
@@ -147,12 +161,21 @@ impl Record {
         fields.next().is_none().then_some(())
     }
 
-    /// Appends its cell in a leaf to `to`, unless it would need overflow pages.
-    pub fn write_cell(&self, rowid: Option<i64>, usable: usize, to: &mut Vec<u8>) -> Option<()> {
+    /// Appends its cell in a leaf to `to`, unless it would need overflow pages. `former` is the record that was given to
+    /// [`Self::set_fields`], if any.
+    #[inline]
+    pub fn write_cell(
+        &self,
+        (rowid, former): (Option<i64>, &[u8]),
+        usable: usize,
+        to: &mut Vec<u8>,
+    ) -> Option<()> {
+        let (first_kinds, first_values) =
+            (former.get(self.kept[0].clone())?, former.get(self.kept[1].clone())?);
         // The size of a header includes the bytes that state it.
-        let guess = self.kinds.len() + varint_bytes(self.kinds.len() as u64);
-        let header = self.kinds.len() + varint_bytes(guess as u64);
-        let payload = header + self.body.len();
+        let kinds = first_kinds.len() + self.kinds.len();
+        let header = kinds + varint_bytes((kinds + varint_bytes(kinds as u64)) as u64);
+        let payload = header + first_values.len() + self.body.len();
         let shape = Shape { is_leaf: true, has_rowids: rowid.is_some() };
         if shape.local_bytes(payload, usable) < payload {
             return None;
@@ -162,14 +185,18 @@ impl Record {
             push_varint(rowid.cast_unsigned(), to);
         }
         push_varint(header as u64, to);
-        to.extend_from_slice(&self.kinds);
+        to.extend_from_slice(first_kinds);
+        push_bytes(&self.kinds, to);
+        to.extend_from_slice(first_values);
         to.extend_from_slice(&self.body);
         Some(())
     }
 
+    #[inline]
     fn clear(&mut self) {
         self.kinds.clear();
         self.body.clear();
+        self.kept = [0..0, 0..0];
     }
 
     #[expect(clippy::inline_always, reason = "its caller has just found the type of the value")]
@@ -191,16 +218,17 @@ impl Record {
 
     #[inline]
     fn push_integer(&mut self, number: i64) {
-        let bits = 65 - (number ^ (number >> 63)).leading_zeros();
-        let (kind, bytes) = match (number, bits) {
-            (0, _) => return self.kinds.push(8),
-            (1, _) => return self.kinds.push(9),
-            (_, ..=8) => (1, 1),
-            (_, ..=16) => (2, 2),
-            (_, ..=24) => (3, 3),
-            (_, ..=32) => (4, 4),
-            (_, ..=48) => (5, 6),
-            _ => (6, 8),
+        let (kind, bytes) = match number {
+            0 => return self.kinds.push(8),
+            1 => return self.kinds.push(9),
+            _ => match number ^ (number >> 63) {
+                ..0x80 => (1, 1),
+                0x80..0x8000 => (2, 2),
+                0x8000..0x80_0000 => (3, 3),
+                0x80_0000..0x8000_0000 => (4, 4),
+                0x8000_0000..0x8000_0000_0000 => (5, 6),
+                _ => (6, 8),
+            },
         };
         self.kinds.push(kind);
         // A copy of a fixed size needs no call.
@@ -218,12 +246,36 @@ fn whole_number(real: f64) -> Option<i64> {
         .then_some(number)
 }
 
+/// Reads a serial type, of which most have one byte.
 #[inline]
+fn read_kind(header: &[u8], at: &mut usize) -> Option<u64> {
+    match *header.get(*at)? {
+        kind @ ..0x80 => {
+            *at += 1;
+            Some(kind.into())
+        }
+        _ => read_varint(header, at),
+    }
+}
+
+/// Appends `bytes`, without a call of the C library if there is only one.
+#[inline]
+fn push_bytes(bytes: &[u8], to: &mut Vec<u8>) {
+    match bytes {
+        [only] => to.push(*only),
+        _ => to.extend_from_slice(bytes),
+    }
+}
+
+#[expect(clippy::inline_always, reason = "a call costs more than a short varint")]
+#[inline(always)]
 fn push_varint(value: u64, to: &mut Vec<u8>) {
     if let Ok(byte @ ..0x80) = u8::try_from(value) {
         return to.push(byte);
     }
-    let mut bytes = [0; 9];
-    let length = 9 - write_varint(value, &mut bytes).len();
-    to.extend_from_slice(&bytes[..length]);
+    // Growing by a fixed size needs no call.
+    let start = to.len();
+    to.extend_from_slice(&[0; 9]);
+    let unused = write_varint(value, &mut to[start..]).len();
+    to.truncate(start + 9 - unused);
 }
