@@ -11,6 +11,7 @@ use rusqlite::ToSql;
 use rusqlite::types::{FromSql, FromSqlResult, ToSqlOutput, ValueRef};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A value with its storage class.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,6 +45,21 @@ pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
     if !bytes.is_empty() {
         out.extend_from_slice(bytes);
     }
+}
+
+/// Hashes a stored value together with `seed`, without encoding it. An unfinished fill stores such hashes, so the result
+/// must not change.
+#[expect(clippy::inline_always, reason = "its caller has just found the type of the value")]
+#[inline(always)]
+pub fn hash_value(value: ValueRef<'_>, seed: u64) -> u64 {
+    let (class, word) = match value {
+        ValueRef::Null => (0, 0),
+        ValueRef::Integer(integer) => (1 << 61, integer.cast_unsigned()),
+        ValueRef::Real(real) => (2 << 61, real.to_bits()),
+        ValueRef::Text(text) => (3 << 61, xxh3_64(text)),
+        ValueRef::Blob(blob) => (4 << 61, xxh3_64(blob)),
+    };
+    xxh3_64(&(u128::from(seed ^ class) << 64 | u128::from(word)).to_le_bytes())
 }
 
 impl Datum {

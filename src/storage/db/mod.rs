@@ -69,7 +69,7 @@ pub use application::SqliteVersion;
 pub use begin::{begin, begin_unless, end_waits_with, may_wait, until_free, without_waiting};
 pub use begin::{begin_snapshot, ensure_snapshot, repair_found};
 pub use datum::{Datum, encode, from_json};
-pub use datum::{decode, decode_all, encode_all, encoded, hex, order, to_json, unhex};
+pub use datum::{decode, decode_all, encode_all, encoded, hash_value, hex, order, to_json, unhex};
 pub use default::default_value;
 pub(crate) use default::value_in_older_rows;
 pub use error::DbError;

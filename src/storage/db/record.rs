@@ -8,12 +8,12 @@
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::{Affinity, DbError, KeyKind, ROWID, Sql, Table, encode};
+use super::{Affinity, Datum, DbError, KeyKind, ROWID, Sql, Table, encode};
 
 const WHAT: &str = "read the layout of a table";
 
 /// Where a record has the value of one column.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Place {
     Rowid,
     Field {
@@ -21,9 +21,9 @@ enum Place {
         /// Whether the column has `REAL` affinity. Such a column stores a whole number as an integer, which must be
         /// converted back.
         is_real: bool,
-        /// Whether the column has a default. A record that was written before the column was added has no field for it,
-        /// and `SQLite` returns the default instead.
-        has_default: bool,
+        /// What `SQLite` returns for a record that was written before the column was added, and so has no field for it.
+        /// It is `None` if that is not known.
+        absent: Option<Datum>,
     },
 }
 
@@ -31,15 +31,26 @@ enum Place {
 #[derive(Clone, Debug)]
 pub struct RecordReader {
     places: Vec<Place>,
-    /// The number of leading fields that must be decoded to reach all wanted columns.
-    width: usize,
-    /// The serial type and the offset of each of those fields, in the record that is being read.
+    /// The serial type and the offset of each field up to the last wanted one, in the record that is being read.
     fields: Vec<(u64, usize)>,
 }
 
 impl RecordReader {
     /// Prepares to read `columns` of `table`. Returns `None` unless the table stores each of them.
     pub fn new(conn: &Connection, table: &str, columns: &[&str]) -> Result<Option<Self>, DbError> {
+        Self::with_defaults(conn, table, columns, |_, default| {
+            default.is_none().then_some(Datum::Null)
+        })
+    }
+
+    /// As [`Self::new`]. `find_absent` gets a column's affinity and its declared default, and returns the value of a record
+    /// that lacks the column.
+    pub(crate) fn with_defaults(
+        conn: &Connection,
+        table: &str,
+        columns: &[&str],
+        find_absent: fn(Affinity, Option<&str>) -> Option<Datum>,
+    ) -> Result<Option<Self>, DbError> {
         let table = Table::read_to_index(conn, table)?;
         let stored = stored_columns(conn, &table)?;
         let place = |name: &&str| {
@@ -50,10 +61,11 @@ impl RecordReader {
             if table.key_kind == KeyKind::Integer && column.key_position > 0 {
                 return Some(Place::Rowid);
             }
+            let affinity = Affinity::of(&column.type_name, table.strict);
             Some(Place::Field {
                 number: stored.iter().position(|column_name| is_named(column_name))?,
-                is_real: Affinity::of(&column.type_name, table.strict) == Affinity::Real,
-                has_default: column.default.is_some(),
+                is_real: affinity == Affinity::Real,
+                absent: find_absent(affinity, column.default.as_deref()),
             })
         };
         let places: Option<Vec<Place>> = columns.iter().map(place).collect();
@@ -62,40 +74,52 @@ impl RecordReader {
                 Place::Rowid => 0,
                 Place::Field { number, .. } => number + 1,
             });
-            Self { width: ends.max().unwrap_or(0), places, fields: Vec::new() }
+            Self { fields: vec![(0, 0); ends.max().unwrap_or(0)], places }
         }))
     }
 
     /// Appends the wanted values of a row to `out`, in the form of [`encode`]. Returns `None` if the record lacks the
     /// field of a column that has a default, or if the record is damaged.
     pub fn read(&mut self, rowid: i64, record: &[u8], out: &mut Vec<u8>) -> Option<()> {
-        self.find_fields(record)?;
-        for place in &self.places {
-            let value = match *place {
-                Place::Rowid => ValueRef::Integer(rowid),
-                Place::Field { number, is_real, has_default } => match self.fields.get(number) {
-                    Some(&(kind, offset)) => read_value(kind, record.get(offset..)?, is_real)?,
-                    None if has_default => return None,
-                    None => ValueRef::Null,
-                },
-            };
-            encode(value, out);
-        }
-        Some(())
+        self.visit(rowid, record, |_, value| encode(value, out))
     }
 
-    fn find_fields(&mut self, record: &[u8]) -> Option<()> {
-        let mut at = 0;
-        let header = usize::try_from(read_varint(record, &mut at)?).ok()?;
-        let mut offset = header;
-        self.fields.clear();
-        while at < header && self.fields.len() < self.width {
-            let kind = read_varint(record, &mut at)?;
-            self.fields.push((kind, offset));
-            offset = offset.checked_add(size_of_value(kind)?)?;
+    /// As [`Self::read`], but passes each value to `take`, with its place among the wanted ones.
+    #[inline]
+    pub fn visit(
+        &mut self,
+        rowid: i64,
+        record: &[u8],
+        mut take: impl FnMut(usize, ValueRef<'_>),
+    ) -> Option<()> {
+        let fields = find_fields(record, &mut self.fields)?;
+        for (at, place) in self.places.iter().enumerate() {
+            let value = match place {
+                Place::Rowid => ValueRef::Integer(rowid),
+                Place::Field { number, is_real, absent } => match fields.get(*number) {
+                    Some(&(kind, offset)) => read_value(kind, record.get(offset..)?, *is_real)?,
+                    None => absent.as_ref()?.as_ref(),
+                },
+            };
+            take(at, value);
         }
         Some(())
     }
+}
+
+/// Fills `fields` with the serial types and the offsets of a record's first fields. Returns those that the record has.
+#[inline]
+fn find_fields<'f>(record: &[u8], fields: &'f mut [(u64, usize)]) -> Option<&'f [(u64, usize)]> {
+    let (mut at, mut count) = (0, 0);
+    let mut offset = usize::try_from(read_varint(record, &mut at)?).ok()?;
+    let header = record.get(..offset)?;
+    while count < fields.len() && at < header.len() {
+        let kind = read_varint(header, &mut at)?;
+        fields[count] = (kind, offset);
+        offset = offset.checked_add(size_of_value(kind)?)?;
+        count += 1;
+    }
+    Some(&fields[..count])
 }
 
 /// The columns of `table` in the order of the fields of its records.

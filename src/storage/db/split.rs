@@ -316,13 +316,15 @@ const HEAVY_ROWS_MIN: u64 = 64;
 /// if it returns `None`, the splitter finds that range itself.
 type CutFirst<'c> = &'c mut dyn FnMut(&Range, u64) -> Result<Option<Range>, DbError>;
 
+/// A callback that returns the size of the rows in a range, or `None` if a query must measure them.
+pub type Weigh<'w> = &'w (dyn Fn(&Connection, &Range) -> Result<Option<u64>, DbError> + Sync);
+
 /// Cuts one table into ranges, up to the row that was the last one when the first range was cut. So the splitting
 /// always ends, however fast other connections append rows.
 ///
 /// A range is found by walking the b-tree, which touches its pages. Where the key is an integer
 /// and nearly every number is taken, most ranges are cut by arithmetic instead: a range of `n`
 /// numbers has at most `n` rows.
-#[derive(Debug)]
 pub struct Splitter<'a> {
     table: &'a Table,
     rows: u64,
@@ -334,6 +336,7 @@ pub struct Splitter<'a> {
     may_stride: bool,
     /// While ranges are light, only one in every `weighs` ranges has its size measured. With 0, no range is measured.
     weighs: u32,
+    weigh: Weigh<'a>,
     /// The number of light ranges since the last heavy one.
     light: u32,
     /// The limit on a range's rows that keeps it light. It is `u64::MAX` until a range has been too heavy.
@@ -346,7 +349,17 @@ impl<'a> Splitter<'a> {
         let rest = Some(Range { rows: u64::MAX, ..Range::beyond(after) });
         let may_stride = table.key_kind == KeyKind::Integer;
         let (strides, light_rows) = ((0, STRIDES), u64::MAX);
-        Self { table, rows, rest, strides, may_stride, weighs: 0, light: 0, light_rows }
+        Self {
+            table,
+            rows,
+            rest,
+            strides,
+            may_stride,
+            weighs: 0,
+            weigh: &|_, _| Ok(None),
+            light: 0,
+            light_rows,
+        }
     }
 
     /// Allows cutting by arithmetic for a table whose primary key is not its rowid too, if its number of `rows` shows
@@ -370,6 +383,12 @@ impl<'a> Splitter<'a> {
     /// so after a light range the next `every - 1` are not measured. With 0, none is measured.
     pub fn weighing(self, every: u32) -> Self {
         Self { weighs: every, ..self }
+    }
+
+    /// Lets `weigh` measure the ranges for [`Self::weighing`].
+    #[doc(hidden, alias = "internal")]
+    pub fn measuring_by(self, weigh: Weigh<'a>) -> Self {
+        Self { weigh, ..self }
     }
 
     /// Makes the ranges end at `position`, instead of at the table's last row.
@@ -425,7 +444,9 @@ impl<'a> Splitter<'a> {
     fn lighten(&mut self, conn: &Connection, mut range: Range) -> Result<Range, DbError> {
         let rows = range.rows;
         while range.rows > 1 {
-            let (bytes, half) = (range.bytes(conn, self.table)?, range.rows / 2);
+            let measured = (self.weigh)(conn, &range)?;
+            let bytes = measured.map_or_else(|| range.bytes(conn, self.table), Ok)?;
+            let half = range.rows / 2;
             if bytes <= LIGHT_BYTES / 2 {
                 self.light_rows = self.light_rows.saturating_mul(2);
             }

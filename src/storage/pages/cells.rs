@@ -1,5 +1,6 @@
 //! Reads some cells of each row in a range. It takes them from the pages where it can, because a query needs several times as long.
 
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::{Format, obstacle, pages_of, walk};
@@ -9,9 +10,86 @@ use crate::db::schema::Object;
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table};
 
 const WHAT: &str = "read the cells of rows";
+/// The most rows of a range for which memory is reserved in advance.
+const ROWS_EXPECTED_MAX: usize = 1 << 14;
 
 /// Gets the key and the cells of a row, in the form of [`db::encode`].
 type Visit<'v> = &'v mut dyn FnMut(&[u8]);
+
+/// The hashes of one row. Each is a wrapping sum of [`hash_cell`], so a caller can exchange single cells in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RowHash {
+    pub key: u64,
+    /// Covers the key and all columns.
+    pub whole: u64,
+    /// Covers the last columns: see [`CellScan::hash_rows`].
+    pub tail: u64,
+}
+
+/// The hash of `value` at place `at` of a row. The key has the first places, and the columns of the scan follow.
+#[expect(clippy::inline_always, reason = "its caller has just found the type of the value")]
+#[inline(always)]
+pub fn hash_cell(at: usize, value: ValueRef<'_>) -> u64 {
+    db::hash_value(value, at as u64)
+}
+
+/// Receives the rows of a scan. A row that is begun and not ended will be sent again.
+trait Receiver {
+    fn begin_row(&mut self);
+    fn add(&mut self, at: usize, value: ValueRef<'_>);
+    fn end_row(&mut self);
+}
+
+struct Encoder<'v> {
+    cells: Vec<u8>,
+    visit: Visit<'v>,
+}
+
+impl Receiver for Encoder<'_> {
+    fn begin_row(&mut self) {
+        self.cells.clear();
+    }
+
+    #[inline]
+    fn add(&mut self, _: usize, value: ValueRef<'_>) {
+        db::encode(value, &mut self.cells);
+    }
+
+    fn end_row(&mut self) {
+        (self.visit)(&self.cells);
+    }
+}
+
+struct Hasher {
+    key_width: usize,
+    tail_start: usize,
+    row: RowHash,
+    rows: Vec<RowHash>,
+}
+
+impl Receiver for Hasher {
+    #[inline]
+    fn begin_row(&mut self) {
+        self.row = RowHash::default();
+    }
+
+    #[expect(clippy::inline_always, reason = "its caller has just found the type of the value")]
+    #[inline(always)]
+    fn add(&mut self, at: usize, value: ValueRef<'_>) {
+        let (hash, row) = (hash_cell(at, value), &mut self.row);
+        row.whole = row.whole.wrapping_add(hash);
+        if at < self.key_width {
+            row.key = row.whole;
+        } else if at >= self.tail_start {
+            row.tail = row.tail.wrapping_add(hash);
+        }
+    }
+
+    #[inline]
+    fn end_row(&mut self) {
+        self.rows.push(self.row);
+    }
+}
 
 /// The same cells of every row of one table.
 pub struct CellScan {
@@ -44,17 +122,52 @@ impl CellScan {
 
     /// Shows `visit` the rows of `range` in their order.
     pub fn scan(&self, conn: &Connection, range: &Range, visit: Visit<'_>) -> Result<(), DbError> {
+        self.send(conn, range, &mut Encoder { cells: Vec::new(), visit })
+    }
+
+    /// Hashes the rows of `range` in their order. [`RowHash::tail`] covers the places from `tail_start` on.
+    pub fn hash_rows(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        tail_start: usize,
+    ) -> Result<Vec<RowHash>, DbError> {
+        let rows =
+            Vec::with_capacity(usize::try_from(range.rows).unwrap_or(0).min(ROWS_EXPECTED_MAX));
+        let key_width = self.table.scan.terms.len();
+        let mut hasher = Hasher { key_width, tail_start, row: RowHash::default(), rows };
+        self.send(conn, range, &mut hasher).map(|()| hasher.rows)
+    }
+
+    /// The sum of the hashes of `columns`, from place `first` on, in a row that was written before they were added.
+    pub fn hash_absent(&self, first: usize, columns: &[String]) -> u64 {
+        let hashes = columns.iter().zip(first..).map(|(name, at)| {
+            let default = self.table.column(name).and_then(|column| column.default.as_deref());
+            let value = db::value_in_older_rows(self.table.affinity_of(name), default);
+            hash_cell(at, value.unwrap_or(Datum::Null).as_ref())
+        });
+        hashes.fold(0, u64::wrapping_add)
+    }
+
+    fn send(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        to: &mut impl Receiver,
+    ) -> Result<(), DbError> {
         let _snapshot = db::ensure_snapshot(conn)?;
         let rest = match &self.records {
-            Some(records) => records.scan(conn, range, visit)?,
+            Some(records) => records.send(conn, range, to)?,
             None => Some(range.clone()),
         };
         let Some(rest) = rest else { return Ok(()) };
-        let (sql, mut cells) = (self.table.select(&self.selected, Pick::Range(&rest)), Vec::new());
+        let sql = self.table.select(&self.selected, Pick::Range(&rest));
         db::scan_exact_values(conn, (WHAT, &sql), params_from_iter(rest.parameters()), &mut |row| {
-            cells.clear();
-            row.encode(0..row.width(), &mut cells)?;
-            visit(&cells);
+            to.begin_row();
+            for at in 0..row.width() {
+                to.add(at, row.get(at)?);
+            }
+            to.end_row();
             Ok(true)
         })
     }
@@ -71,8 +184,9 @@ impl Records {
         let rowid = db::ROWID.into_iter().find(|name| table.column(name).is_none());
         let names: Vec<&str> =
             rowid.into_iter().chain(columns.iter().map(String::as_str)).collect();
-        let reader = RecordReader::new(conn, &table.name, &names)?.filter(|_| rowid.is_some());
-        let Some(reader) = reader else { return Ok(None) };
+        let reader =
+            RecordReader::with_defaults(conn, &table.name, &names, db::value_in_older_rows)?;
+        let Some(reader) = reader.filter(|_| rowid.is_some()) else { return Ok(None) };
         Ok(Some(Self {
             schema_version: conn.setting("schema_version")?,
             format: Format::of(conn)?,
@@ -81,31 +195,31 @@ impl Records {
         }))
     }
 
-    /// Shows `visit` the first rows of `range`, and returns the rest that is left to a query. That begins with a row whose
-    /// record lacks a column with a default, or is larger than a page: a query reads only the pages of the wanted cells.
-    fn scan(
+    /// Sends the first rows of `range`, and returns the rest that is left to a query. That begins with a row whose record
+    /// cannot be decoded, or is larger than a page: a query reads only the pages of the wanted cells.
+    fn send(
         &self,
         conn: &Connection,
         range: &Range,
-        visit: Visit<'_>,
+        to: &mut impl Receiver,
     ) -> Result<Option<Range>, DbError> {
         let is_current = conn.setting::<i64>("schema_version")? == self.schema_version;
         let Some(rowids) = range.rowids().filter(|_| is_current) else {
             return Ok(Some(range.clone()));
         };
-        let (mut reader, mut cells) = (self.reader.clone(), Vec::new());
+        let mut reader = self.reader.clone();
         let (mut last, mut has_stopped) = (None, false);
         let walked =
             walk(&mut pages_of(conn)?, self.format, self.root, rowids, &mut |rowid, record| {
-                cells.clear();
+                to.begin_row();
                 if record.len() > self.format.page_bytes
-                    || reader.read(rowid, record, &mut cells).is_none()
+                    || reader.visit(rowid, record, |at, value| to.add(at, value)).is_none()
                 {
                     has_stopped = true;
                     return Err(rusqlite::Error::InvalidQuery).doing(WHAT);
                 }
                 last = Some(rowid);
-                visit(&cells);
+                to.end_row();
                 Ok(())
             });
         if !has_stopped {
@@ -156,6 +270,18 @@ mod tests {
                     let mut found = Vec::new();
                     scan.scan(&conn, range, &mut |cells| found.push(cells.to_vec())).expect("rows");
                     assert_eq!(found, expected.expect("rows"), "{key} {later} {columns:?}");
+
+                    let hash = |cells: &Vec<u8>| {
+                        let values = db::decode_all(cells).enumerate();
+                        let hashes: Vec<u64> =
+                            values.map(|(at, value)| hash_cell(at, value)).collect();
+                        let sum = |first: usize| {
+                            hashes[first..].iter().copied().fold(0, u64::wrapping_add)
+                        };
+                        RowHash { key: hashes[0], whole: sum(0), tail: sum(2) }
+                    };
+                    let hashes = scan.hash_rows(&conn, range, 2).expect("hashes");
+                    assert_eq!(hashes, found.iter().map(hash).collect::<Vec<_>>());
                 }
             }
         }

@@ -43,7 +43,7 @@ mod walk;
 use rusqlite::{Connection, ffi};
 
 pub use self::append::append;
-pub use self::cells::CellScan;
+pub use self::cells::{CellScan, RowHash, hash_cell};
 pub use self::fill::Fill;
 pub use self::leftovers::keeps_deleted_content;
 pub use self::merge::{
@@ -56,7 +56,7 @@ pub use self::place::place;
 pub use self::prune::Pruning;
 pub use self::reader::{PageReader, find_plain, pages_of, temporary_pages_of};
 pub use self::tree_map::{TreeChange, TreeMap};
-pub use self::walk::{walk, walk_around, walk_some, walk_stripe};
+pub use self::walk::{walk, walk_around, walk_some, walk_stripe, weigh};
 use crate::db::raw_pages::RawPages;
 use crate::db::{DbError, Sql, reserved};
 

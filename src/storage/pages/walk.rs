@@ -32,7 +32,20 @@ pub fn walk(
     Walk { rowids, ..Walk::new(source, format, visit) }.visit_root(root)
 }
 
-/// The same for a tree without rowids. It skips the subtrees that have no wanted record, so `visit`
+/// The total size of the records that [`walk`] would show. It reads no overflow page.
+pub fn weigh(
+    source: &mut dyn PageSource,
+    format: Format,
+    root: u32,
+    rowids: RangeInclusive<i64>,
+) -> Result<u64, DbError> {
+    let (mut bytes, ignore) = (0, &mut |_, _: &[u8]| Ok(()));
+    Walk { rowids, weight: Some(&mut bytes), ..Walk::new(source, format, ignore) }
+        .visit_root(root)?;
+    Ok(bytes)
+}
+
+/// The same as [`walk`] for a tree without rowids. It skips the subtrees that have no wanted record, so `visit`
 /// also sees some records on both sides of the wanted ones.
 pub fn walk_around(
     source: &mut dyn PageSource,
@@ -105,6 +118,8 @@ struct Walk<'w> {
     locate: Option<Locate<'w>>,
     skip: Option<Skip<'w>>,
     visit: Visit<'w>,
+    /// If set, the records are not shown, and their sizes are added here.
+    weight: Option<&'w mut u64>,
     /// Buffers for a page that are not in use.
     buffers: Vec<Vec<u8>>,
     /// A record with overflow pages.
@@ -124,6 +139,7 @@ impl<'w> Walk<'w> {
             locate: None,
             skip: None,
             visit,
+            weight: None,
             buffers: Vec::new(),
             record: Vec::new(),
             has_rowids: None,
@@ -250,7 +266,10 @@ impl<'w> Walk<'w> {
 
     #[inline]
     fn visit_record(&mut self, page: &[u8], cell: &Cell) -> Result<(), DbError> {
-        if cell.spilled_bytes == 0 {
+        if let Some(weight) = &mut self.weight {
+            **weight += (cell.local.len() + cell.spilled_bytes) as u64;
+            return Ok(());
+        } else if cell.spilled_bytes == 0 {
             return (self.visit)(cell.rowid, &page[cell.local.clone()]);
         }
         self.join_record(page, cell)?;

@@ -126,6 +126,17 @@ impl RowOrder {
         })
     }
 
+    /// The size of the records in `range` of the b-tree at `root`; `None` in a table without rowids.
+    pub fn weigh(
+        &self,
+        source: &mut dyn PageSource,
+        root: u32,
+        range: &Range,
+    ) -> Result<Option<u64>, DbError> {
+        let rowids = range.rowids().filter(|_| self.has_rowids());
+        rowids.map(|rowids| pages::weigh(source, self.format, root, rowids)).transpose()
+    }
+
     fn walk_records(
         &self,
         source: &mut dyn PageSource,

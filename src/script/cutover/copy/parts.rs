@@ -31,7 +31,7 @@ use crate::cutover::special::utf16;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::RowBuffer;
 use crate::db::record::RecordReader;
-use crate::db::{KeyKind, Range};
+use crate::db::{DbError, KeyKind, Range};
 use crate::job::Job;
 use crate::job::btree::order::RowOrder;
 use crate::job::cancellable::run_cancellable;
@@ -139,6 +139,11 @@ impl<'c> CopyParts<'c> {
 
     pub fn part_rows(&self) -> u64 {
         self.maker.part_rows()
+    }
+
+    /// The size of the source rows in `range`, if their pages tell it.
+    pub fn weigh(&self, conn: &Connection, range: &Range) -> Result<Option<u64>, DbError> {
+        self.maker.weigh(conn, range)
     }
 
     /// Computes the copy's rows for a range, as batches of leaf pages. Returns `None` if slices must compute that

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
+use rusqlite::Connection;
 
 use super::numbered::{NewRecords, Numberer};
 use super::pack::{Batch, Batcher, Covered};
@@ -115,8 +116,12 @@ pub(super) fn copy_ranges(
     let mut logs = writer.tables.logs.iter().filter(|_| ReadOrder::applies_to(&slices, copy));
     let log = logs.find(|log| log.number == copy.flow.nodes[0].source);
     let read_order = Mutex::new(ReadOrder::default());
+    let weigh = |conn: &Connection, range: &Range| {
+        means.parts.map_or(Ok(None), |parts| parts.weigh(conn, range))
+    };
     let cut = |hand_out: HandOut<'_, Range>| {
-        let splitter = Splitter::new(plan.root_table(copy), rows, after.clone()).weighing(8);
+        let splitter = Splitter::new(plan.root_table(copy), rows, after.clone());
+        let splitter = splitter.weighing(8).measuring_by(&weigh);
         let splitter = slices.readers.read(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         let mut noted = Ok(());
         slices.readers.split(splitter, &mut |range| {

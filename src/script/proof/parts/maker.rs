@@ -17,9 +17,10 @@ use super::{Division, Rewrites, Steps};
 use crate::db::record::RecordReader;
 use crate::db::{self, DbError, Doing, Range, Sql, Table};
 use crate::job::btree::order::{RowOrder, SortKey, StoredRow};
+use crate::job::btree::schema::Object;
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
-use crate::pages::{Leaves, PageReader, PageSource};
+use crate::pages::{self, Leaves, PageReader, PageSource};
 use crate::proof::subject::name_value;
 use crate::proof::usage::Usage;
 use crate::proof::{Candidate, File, Halt, Measured, Proof, WHAT, Watch};
@@ -72,29 +73,27 @@ pub(crate) struct CopyMaker<'m> {
 struct ColumnHash {
     /// `None` once a value needs more than its record.
     reader: Option<RecordReader>,
-    /// The hash of the earlier rows, followed by the values of the later ones.
-    bytes: Vec<u8>,
+    hash: u64,
 }
 
 impl ColumnHash {
-    /// So many bytes stay in the processor's cache.
-    const BYTES_MAX: usize = 8 << 10;
-
     fn new(live: &Connection, table: &str, columns: &[&str]) -> Result<Self, DbError> {
-        Ok(Self { reader: RecordReader::new(live, table, columns)?, bytes: Vec::new() })
+        Ok(Self { reader: RecordReader::new(live, table, columns)?, hash: 0 })
     }
 
+    #[inline]
     fn add(&mut self, row: &StoredRow<'_>) {
-        self.reader.take_if(|own| own.read(row.rowid, row.record, &mut self.bytes).is_none());
-        if self.bytes.len() > Self::BYTES_MAX {
-            let hash = xxh3_128(&self.bytes);
-            self.bytes.clear();
-            self.bytes.extend(hash.to_le_bytes());
-        }
+        let mut hash = self.hash;
+        self.reader.take_if(|reader| {
+            reader
+                .visit(row.rowid, row.record, |_, value| hash = db::hash_value(value, hash))
+                .is_none()
+        });
+        self.hash = hash;
     }
 
     fn may_differ(&self, other: &Self) -> bool {
-        self.reader.is_none() || other.reader.is_none() || self.bytes != other.bytes
+        self.reader.is_none() || other.reader.is_none() || self.hash != other.hash
     }
 }
 
@@ -290,6 +289,13 @@ impl CopyMaker<'_> {
         let fitting = PART_BYTES / (bytes / rows.max(1)).max(1);
         let usual = thresholds().slice_rows;
         fitting.clamp(1, (rows / PARTS_MIN).clamp(usual, 2 * usual))
+    }
+
+    /// The size of the source's records in `range`; `None` unless the source has rowids.
+    pub fn weigh(&self, conn: &Connection, range: &Range) -> Result<Option<u64>, DbError> {
+        let _snapshot = db::ensure_snapshot(conn)?;
+        let root = Object::existing(conn, &self.split.table.name)?.root();
+        self.split.order.weigh(&mut pages::pages_of(conn)?, root, range)
     }
 
     /// Runs the file on the source rows in `range`, and shows the resulting records to

@@ -7,7 +7,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::db::{Position, Range};
 use crate::job::btree::order::{RowOrder, SortKey, StoredRow};
@@ -69,16 +69,16 @@ pub(super) struct Chunk {
     /// Its last position. It begins after the previous chunk.
     pub through: Position,
     /// The checksums by [`hash_row`], in the source and in the result.
-    pub source: u128,
-    pub result: u128,
+    pub source: u64,
+    pub result: u64,
 }
 
 /// Extends the `hash` of a chunk's earlier rows. Each step can be inverted, so it loses no difference.
 #[inline]
-fn hash_row(hash: u128, row: &StoredRow<'_>) -> u128 {
-    const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
-    let with_rowid = hash ^ u128::from(row.rowid.cast_unsigned());
-    with_rowid.wrapping_mul(ODD).rotate_left(64) ^ xxh3_128(row.record)
+fn hash_row(hash: u64, row: &StoredRow<'_>) -> u64 {
+    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let with_rowid = hash ^ row.rowid.cast_unsigned();
+    with_rowid.wrapping_mul(ODD).rotate_left(32) ^ xxh3_64(row.record)
 }
 
 /// Divides the source rows of a span into chunks, which have no result yet.
@@ -88,7 +88,7 @@ pub(super) struct Chunker<'c> {
     chunks: Vec<Chunk>,
     /// The rows after the last chunk, and their checksum.
     rows: u64,
-    sum: u128,
+    sum: u64,
 }
 
 impl<'c> Chunker<'c> {
@@ -125,7 +125,7 @@ impl<'c> Chunker<'c> {
 pub(super) struct ChunkSums {
     ends: Vec<SortKey>,
     at: usize,
-    pub sums: Vec<u128>,
+    pub sums: Vec<u64>,
     pub rows: Vec<u64>,
 }
 
