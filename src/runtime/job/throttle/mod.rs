@@ -269,7 +269,8 @@ impl Throttles {
 
 /// Returns how many rows or bytes a limit of `per_second` allows within [`BURST`].
 fn burst(per_second: Option<u64>) -> u64 {
-    per_second.map_or(u64::MAX, |limit| limit / 20)
+    let within = |limit: u64| u128::from(limit) * BURST.as_millis() / 1000;
+    per_second.and_then(|limit| within(limit).try_into().ok()).unwrap_or(u64::MAX)
 }
 
 /// A limit on how fast a total grows. After an oversized batch, the job waits correspondingly longer. So within any
