@@ -298,10 +298,10 @@ impl Runner<'_, '_> {
                 }
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
                 _ if postponed::postpone(self, rest)? => Ok(1),
-                _ if let Some(count) = own_fill::one_pass::run(self, rest)? => Ok(count),
+                _ if let Some(count) = own_fill::one_pass::run(self, rest, None)? => Ok(count),
                 _ if let Some(count) = purge::run(self, rest)? => Ok(count),
                 How::Batched { batched, create } => {
-                    batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
+                    batches::run(self, rest, batched, create.as_deref(), None).map(|()| 1)
                 }
                 _ if step.walks_virtual_table => virtual_rows::run(self, step).map(|()| 1),
                 How::Plain { .. } => plain::run_neighbours(self, rest),

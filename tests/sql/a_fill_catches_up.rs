@@ -488,6 +488,67 @@ fn a_replace_without_triggers_between_two_updates_catches_up() {
     }
 }
 
+/// Each row has another value from one commit to a later one. Whichever value its batch has seen, the first one counts.
+#[test]
+fn a_value_that_exists_only_between_two_writes_without_triggers_leaves_no_result() {
+    let two_passes =
+        "ALTER TABLE t ADD a INT; UPDATE t SET a = n WHERE n < 1000; UPDATE t SET a = a + n";
+    for file in [DOUBLE, two_passes] {
+        for (first, last) in [(1, 2), (1, 12), (4, 12), (4, 20)] {
+            let (scene, model) = (SqlFile::new(HUNDRED, file), SqlFile::new(HUNDRED, file));
+            let mut commits = 0;
+            let report = run_beside(&scene, |conn| {
+                conn.set_db_config(
+                    rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER,
+                    false,
+                )
+                .unwrap();
+                commits += 1;
+                if commits == first {
+                    conn.execute_batch("UPDATE t SET n = n + 1000").unwrap();
+                } else if commits == last {
+                    conn.execute_batch("UPDATE t SET n = n - 1000").unwrap();
+                }
+            });
+            assert_caught_up(&report.unwrap());
+            if commits < last {
+                model.write("UPDATE t SET n = n + 1000");
+            }
+            model.write(file);
+            assert_same(
+                &contents(&scene.db),
+                &contents(&model.db),
+                &format!("{file} {first} {last}"),
+            );
+        }
+    }
+}
+
+/// A row that lacks its hash gets a mark and catches up, which is slow and calls the user's functions again.
+#[test]
+fn no_row_catches_up_unless_the_application_writes() {
+    let without_rowid = HUNDRED.replace("TEXT)", "TEXT) WITHOUT ROWID");
+    for schema in [HUNDRED, &without_rowid] {
+        for fill in [
+            "a INT DEFAULT 5; UPDATE t SET a = n WHERE n % 3; UPDATE t SET a = a * 2 WHERE n % 2",
+            "a REAL DEFAULT 0.00; UPDATE t SET a = n || '.50' WHERE n > 40",
+            "a TEXT DEFAULT 1; UPDATE t SET a = n / 4.0; UPDATE t SET a = 1 WHERE n < 9",
+            "a; UPDATE t SET a = date('now') WHERE n % 2",
+        ] {
+            let scene = SqlFile::new(schema, &format!("ALTER TABLE t ADD {fill}"));
+            let mut commits = 0;
+            let report = run_beside(&scene, |conn| {
+                let name = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_marks_*'";
+                let marks: String = conn.query_row(name, [], |row| row.get(0)).unwrap();
+                assert_eq!(scene.read(&format!("SELECT count(*) FROM {marks}")), "0", "{fill}");
+                commits += 1;
+            });
+            assert_caught_up(&report.unwrap());
+            assert!(commits > 5, "{fill}");
+        }
+    }
+}
+
 /// The first `UPDATE` leaves `a` empty in some rows, which then look as if a `REPLACE` had emptied them.
 #[test]
 fn a_row_that_only_seems_to_have_lost_a_value_gets_every_statement() {

@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use super::advice::Advice;
+use super::own_fill::inputs::Inputs;
 use super::parents::Parents;
 use super::pins::Pins;
 use super::range_cost::walk_or_stage;
@@ -29,12 +30,13 @@ use crate::runner::reading::Reading;
 use crate::statement::key::Key;
 use crate::statement::ledger::{Current, Ledger};
 
-/// Runs the first of `steps`, whose rehearsal is `rehearsed`.
+/// Runs the first of `steps`, whose rehearsal is `rehearsed`. `inputs` are those of its own fill, if it belongs to one.
 pub(crate) fn run(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     rehearsed: &Batched,
     create: Option<&str>,
+    inputs: Option<&Inputs>,
 ) -> Result<()> {
     let step = &steps[0];
     crate::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
@@ -49,6 +51,9 @@ pub(crate) fn run(
         if is_whole { Source::Staged } else { Source::Ranges },
     )?;
     writer.pins = pins;
+    if let Some(inputs) = inputs {
+        writer.hashes = Some(inputs.begin_pass(runner, &batched, &writer.change)?.into());
+    }
     writer.parents = Parents::of(runner.job.conn(), &batched)?;
     writer.method.advice = Advice::find(runner, &batched, is_whole);
     runner.job.pace.known_cause = writer.method.advice.as_ref().map(Advice::to_string);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::own_fill::hashes::Expected;
 use crate::db::Range;
 use crate::db::violation::RowError;
 use crate::function::Resolver;
@@ -105,9 +106,8 @@ pub(crate) struct Piece {
     /// The same for the other tables that they depend on, as a sum.
     pub others_seen: i64,
     pub verdicts: HashMap<Key, Verdict>,
-    /// The rows that were skipped because they seem to have [lost new values](super::own_fill::resets). The writer marks
-    /// them for catching up before its checkpoint passes them.
-    pub reset_rows: Vec<Key>,
+    /// In an own fill, the hashes that its rows must have once the proposals are stored.
+    pub hashes: Expected,
     /// Some of the proposals, and the block that records storing those as they are.
     pub block: Option<(std::ops::Range<usize>, Vec<u8>)>,
     /// One edit for each proposal, if their leaves are drafted.

@@ -260,7 +260,7 @@ fn push(
 
 /// Like [`encode_as_stored`], but asks `SQLite` for the conversions that only `SQLite` can do exactly.
 #[inline]
-fn encode_converted(
+pub(super) fn encode_converted(
     conn: &Connection,
     value: ValueRef<'_>,
     affinity: Affinity,

@@ -19,6 +19,7 @@ use rusqlite::Connection;
 
 use super::edits::{Planned, find_marked};
 use super::feed::{Feed, Written};
+use super::own_fill::hashes::PassHashes;
 use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
@@ -83,6 +84,8 @@ pub(crate) struct Batch<'b> {
     pub concurrent: ConcurrentUpdates<'b>,
     pub drain: &'b mut Drain,
     pub feed: Option<&'b Feed>,
+    /// Set in an own fill, which stores these hashes instead of blocks.
+    pub hashes: Option<&'b PassHashes>,
     /// Captures the rows that the statement changes, for the undo log. It is `None` if the feed stores the rows,
     /// because the feed makes its own undo blocks.
     pub capture: Option<&'b mut Capture>,
@@ -151,7 +154,9 @@ impl Batch<'_> {
                 break;
             }
         }
-        if let Some(capture) = self.capture.as_mut().filter(|_| !events.is_empty()) {
+        if let Some(capture) =
+            self.capture.as_mut().filter(|_| !events.is_empty() && self.hashes.is_none())
+        {
             // These undo blocks may cover whole rows, and the verification accepts a changed row only if it has a mark.
             // So from now on, the application's writes to any column must mark the row.
             self.drain.mark_all_columns();
@@ -168,7 +173,9 @@ impl Batch<'_> {
 
     fn record(&mut self, conn: &Connection, block: &[u8]) -> Result<(), DbError> {
         let statement = (self.step.position, self.step.statement.foreign_keys);
-        self.stored.records.push(self.ledger.append(conn, statement, "rows", block)?);
+        if self.hashes.is_none() {
+            self.stored.records.push(self.ledger.append(conn, statement, "rows", block)?);
+        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 //!
 //! A run compares each block after its commit, on other threads. A row may differ from its block for only two reasons:
 //! the application has written it since, or a later record of the log has the same key and is compared instead. If any
-//! other row differs, an own fill computes it again, and any other statement fails.
+//! other row differs, the statement fails. An own fill has no blocks, and compares its [hashes](super::own_fill::hashes) instead.
 //!
 //! After the run, the triggers are gone and any row may have changed. `dotfill verify` then checks that the undo log is
 //! intact, and counts the rows that no longer hold what was written.
@@ -46,11 +46,9 @@ use crate::statement::ledger::{Ledger, Record};
 
 /// How many differing rows a thread collects before it searches the undo log for later records of those rows.
 const SUSPECTS_MAX: usize = 1 << 16;
-/// The most differing rows that one transaction flags, so that an own fill computes them again.
-const MARKS_MAX: usize = 512;
 
 /// Returns the entries of `block` whose rows no longer match them. The flag is true if the row is missing.
-pub(super) fn differing<'b>(
+fn differing<'b>(
     conn: &Connection,
     block: &'b Block,
     tables: &mut Tables,
@@ -76,11 +74,7 @@ fn block_of(record: Option<Record>) -> Option<Block> {
 }
 
 /// The block with the number `record` in the undo log of migration `id`.
-pub(super) fn read_block(
-    conn: &Connection,
-    (id, ledger): (&str, &Ledger),
-    record: i64,
-) -> Result<Block> {
+fn read_block(conn: &Connection, (id, ledger): (&str, &Ledger), record: i64) -> Result<Block> {
     block_of(ledger.record(conn, record)?).ok_or_else(|| damaged_block(id, record))
 }
 
@@ -261,10 +255,6 @@ pub(super) fn verifying_all<T>(
 ) -> Result<(T, bool)> {
     let (ledger, reading) = (runner.ledger.clone(), Reading::new(runner));
     let unverified = ledger.verified + 1..=ledger.last_record(runner.job.conn())?;
-    // A row can have been written without triggers only if another connection commits, or if an earlier run has left
-    // blocks unverified.
-    let quiet_version =
-        unverified.is_empty().then(|| runner.job.session.data_version()).transpose()?;
     let (id, marks) = (runner.job.id(), runner.marks.clone());
     let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
     foreign_keys.retain(|key| {
@@ -298,29 +288,9 @@ pub(super) fn verifying_all<T>(
         done
     })?;
     for (_, mut suspects) in states.into_iter().filter(|(_, suspects)| !suspects.is_empty()) {
-        if runner.ledger.has_reserved_columns()
-            && quiet_version != Some(runner.job.session.data_version()?)
-        {
-            make_due(runner, &verifier.marks, suspects)?;
-        } else {
-            reading.snapshot(|conn| verifier.clear(conn, &mut suspects))?;
-        }
+        reading.snapshot(|conn| verifier.clear(conn, &mut suspects))?;
     }
     Ok((value, !verifier.foreign_keys.is_empty() && !verifier.has_orphan.load(Ordering::Relaxed)))
-}
-
-/// Flags the rows that differ from the undo log (`suspects`), so that an own fill computes them again.
-fn make_due(runner: &mut Runner<'_, '_>, all: &[RowStates], suspects: Suspects) -> Result<()> {
-    for batch in Vec::from_iter(suspects).chunks(MARKS_MAX) {
-        runner.commit(None, |conn, _| {
-            for ((table, _), suspect) in batch {
-                RowStates::of(all, table)
-                    .map_or(Ok(()), |marks| marks.make_due(conn, &suspect.key))?;
-            }
-            Ok(())
-        })?;
-    }
-    Ok(())
 }
 
 /// The result of checking the undo log of a finished file.

@@ -18,7 +18,7 @@ use rusqlite::Connection;
 
 use super::calls::Supply;
 use super::feed::Feed;
-use super::own_fill::resets::Resets;
+use super::own_fill::hashes::PassHashes;
 use super::parents::Parents;
 use super::proposal::Piece;
 use super::propose::{Evaluation, GRAIN_MAX, PIECE_BYTES};
@@ -55,8 +55,8 @@ struct Walk<'w> {
     /// and foreign keys are off, so that `SQLite` will not check that.
     parents: Option<Parents>,
     marks: Vec<RowStates>,
-    /// Finds the rows that seem to have lost values of their new columns. An own fill must skip those.
-    resets: Option<Resets>,
+    /// In an own fill, checks and hashes the rows of each range.
+    hashes: Option<Arc<PassHashes>>,
     feed: Option<Feed>,
     /// The table's b-tree, if the readers draft its new leaves.
     tree: Option<Arc<Tree>>,
@@ -98,9 +98,8 @@ impl Walk<'_> {
                 driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let mut skipped = skipped.transpose()?.unwrap_or_default();
-            let reset_rows = self.resets.as_ref().map(|resets| resets.find(conn, range));
-            let reset_rows = reset_rows.transpose()?.unwrap_or_default();
-            skipped.extend(reset_rows.iter().cloned());
+            let found = self.hashes.as_ref().map(|hashes| hashes.read(conn, range, &mut skipped));
+            let found = found.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query, skipped: &skipped };
             let mut piece =
@@ -118,7 +117,7 @@ impl Walk<'_> {
                 edits::draft((conn, read_at), (tree, feed, Source::Ranges), &mut piece)?;
             }
             took = began.elapsed();
-            Ok(Piece { last_write_id, others_seen, reset_rows, ..piece })
+            Ok(Piece { last_write_id, others_seen, hashes: found, ..piece })
         };
         let mut answers = query.calls.resolver(reading.ask_options());
         let pass = || reading.snapshot(&mut evaluate);
@@ -130,6 +129,9 @@ impl Walk<'_> {
             ),
             None => answers.resolve(pass),
         }?;
+        if let Some(hashes) = &self.hashes {
+            hashes.expect(reading, &mut piece)?;
+        }
         let read = piece.range.as_ref().map_or(rows, |range| range.rows.max(1));
         let by_time = u128::from(read) * RANGE_TIME.as_nanos() / took.as_nanos().max(1);
         let size =
@@ -139,7 +141,7 @@ impl Walk<'_> {
         if recheck::needs_answers(self.batched, &self.marks) {
             piece.answers = answers.into();
         }
-        self.was_empty.store(piece.waiting() + piece.reset_rows.len() == 0, Ordering::Relaxed);
+        self.was_empty.store(piece.waiting() == 0, Ordering::Relaxed);
         self.grain.store(
             u64::try_from(by_time)
                 .unwrap_or(u64::MAX)
@@ -203,7 +205,7 @@ pub(super) fn walk(
             && writer.parents.are_looked_up_by(batched))
         .then(|| writer.parents.clone()),
         marks: runner.marks.clone(),
-        resets: Resets::before(runner, writer.step.position, batched)?,
+        hashes: writer.hashes.clone(),
         feed: writer.feed.clone(),
         tree,
         edits_every_row,

@@ -22,6 +22,7 @@ use super::edits::Planned;
 use super::fan_out;
 use super::feed::Feed;
 use super::method::Tally;
+use super::own_fill::hashes::PassHashes;
 use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
@@ -91,6 +92,8 @@ pub(crate) struct Writer<'w> {
     pub pins: Pins,
     pub parents: Parents,
     pub cold_pages: Arc<ColdPages>,
+    /// Set in an own fill, whose batches store hashes of their rows instead of blocks.
+    pub hashes: Option<Arc<PassHashes>>,
     /// Sends the number of each committed block to the verifiers.
     pub to_verify: Option<Sender<i64>>,
     /// The committed blocks that have not been sent to the verifiers yet.
@@ -131,11 +134,11 @@ impl<'w> Writer<'w> {
         let staged = runner.ledger.current().and_then(|current| current.staged);
         let is_replicated = !matches!(runner.route, Route::Local);
         let mut feed = Feed::find(runner.job.conn(), batched)?.filter(|_| !is_replicated);
-        if let Some(Feed::Update(update)) = &mut feed
-            && runner.ledger.can_roll_back()
-            && runner.ledger.keeps_old_values()
-        {
-            update.add_likenesses(runner.job.conn(), &runner.ledger.undo.added_columns)?;
+        if let Some(Feed::Update(update)) = &mut feed {
+            update.makes_blocks = !runner.ledger.has_reserved_columns();
+            if runner.ledger.can_roll_back() && runner.ledger.keeps_old_values() {
+                update.add_likenesses(runner.job.conn(), &runner.ledger.undo.added_columns)?;
+            }
         }
         Ok(Self {
             replaceable: Replaceable::of(runner.job.conn(), batched)?,
@@ -149,6 +152,7 @@ impl<'w> Writer<'w> {
                 .then(|| runner.job.session.data_version())
                 .transpose()?,
             finds_collisions: batched.may_replace(),
+            hashes: None,
             to_verify: None,
             unsent: Vec::new(),
             evaluates_in_lock: false,
@@ -192,9 +196,14 @@ impl<'w> Writer<'w> {
 
     /// The most rows that one range or one transaction may cover, given that the pace would prefer `rows`.
     pub fn range_rows_max(&self, runner: &Runner<'_, '_>, rows: u64) -> u64 {
-        let tuning = runner.job.pace.tuning();
-        let of_stage = tuning.stage_percent.map_or(u64::MAX, |_| self.progress().1 / 100);
-        rows.max(RANGE_ROWS_MIN).min(tuning.batch_rows_max).min(of_stage).max(1)
+        let rows_max = runner.job.pace.tuning().batch_rows_max;
+        rows.max(RANGE_ROWS_MIN).min(rows_max).min(self.stage_rows_max(runner)).max(1)
+    }
+
+    /// The most rows of a transaction that lets `--stage` end near its share.
+    fn stage_rows_max(&self, runner: &Runner<'_, '_>) -> u64 {
+        let stage = runner.job.pace.tuning().stage_percent;
+        stage.map_or(u64::MAX, |_| (self.progress().1 / 100).max(1))
     }
 
     /// Stores the pieces that `next` returns, until it returns `None`. `next` gets the most rows that a range should
@@ -225,9 +234,10 @@ impl<'w> Writer<'w> {
             runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
             let (began, passed_max) = (Instant::now(), self.range_rows_max(runner, u64::MAX));
             while !has_ended {
-                let wanted = self.edit_rows(runner).unwrap_or(rows);
-                let is_gathering =
-                    self.has_room(wanted, passed_max) && began.elapsed() < GATHER_TIME;
+                let edited = self.edit_rows(runner);
+                let wanted = edited.unwrap_or(rows);
+                let is_gathering = self.has_room(wanted, passed_max.max(edited.unwrap_or(0)))
+                    && began.elapsed() < GATHER_TIME;
                 if !self.queue.is_empty() && !is_gathering {
                     break;
                 }
@@ -272,14 +282,15 @@ impl<'w> Writer<'w> {
     /// and otherwise `None`.
     fn edit_rows(&self, runner: &Runner<'_, '_>) -> Option<u64> {
         let rows = runner.job.pace.edit_rows(self.queue.front()?.edits.as_ref()?);
-        Some(rows.min(self.suspects).min(self.range_rows_max(runner, u64::MAX)))
+        Some(rows.min(self.suspects).min(self.stage_rows_max(runner)))
     }
 
     fn has_room(&self, rows: u64, passed_max: u64) -> bool {
         let sum = |measure: fn(&Piece) -> u64| self.queue.iter().map(measure).sum::<u64>();
-        sum(|piece| (piece.waiting() + piece.reset_rows.len()) as u64) < rows
+        sum(|piece| piece.waiting() as u64) < rows
             && sum(|piece| piece.range.as_ref().map_or(0, |range| range.rows)) < passed_max
-            && sum(|piece| piece.proposals.size() as u64) < GATHER_BYTES as u64
+            && sum(|piece| (piece.proposals.size() + piece.hashes.size()) as u64)
+                < GATHER_BYTES as u64
     }
 
     /// Returns `rows`, lowered so that the next proposals together have about `bytes_max` bytes at most.
@@ -396,6 +407,7 @@ impl<'w> Writer<'w> {
             marks: &runner.marks,
             concurrent: ConcurrentUpdates::new(&runner.ledger),
             feed: self.feed.as_ref(),
+            hashes: self.hashes.as_deref(),
             capture: self.capture.as_mut(),
             planned,
             skips_errors: runner.job.options.sql.skip_errors,

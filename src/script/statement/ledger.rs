@@ -15,7 +15,7 @@
 //! - `_dotfill_pins_<n>`: the rows that a `DELETE` may delete ([`crate::in_place::pins`]). It exists only while it is
 //!   needed.
 //! - `_dotfill_staged_<n>(first, data)`: the new values of the current statement, if that is evaluated whole; or the
-//!   keys of a purge; or the hashes of the inputs of an own fill.
+//!   keys of a purge; or the hashes of the rows of an own fill ([`crate::in_place::own_fill::hashes`]).
 //! - `_dotfill_answers_<n>(position, data)`: what the user's functions have returned while a statement is being
 //!   evaluated whole, as zstd frames of the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]).

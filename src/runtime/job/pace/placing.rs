@@ -23,6 +23,8 @@ const BYTES_MAX: u64 = 6 << 20;
 /// The fewest leaves that one transaction edits. Rows that grow need new pages, which are filled well only if enough
 /// leaves share them.
 const EDITED_LEAVES_MIN: u64 = 8;
+/// The most rows that one transaction edits by default. Each keeps its old and new values in memory.
+const EDITED_ROWS_MAX: u64 = 40_000;
 
 /// The size of a transaction that writes whole pages.
 #[derive(Clone, Copy, Default)]
@@ -76,18 +78,26 @@ impl Pace<'_> {
     /// Returns roughly how many bytes and rows the next transaction that writes whole pages may have.
     pub fn placing_room(&self) -> Placed {
         let bytes = self.pages.bytes.min(self.next_batch_bytes()).min(self.budget_batch_bytes());
-        // The default of `--batch-rows-max` exists to bound memory, and finished pages need far less memory than rows.
-        // That many rows would also fill only half a hold. So only a limit that the user has set applies here.
-        let has_own_limit = self.tuning().batch_rows_max != Tuning::default().batch_rows_max;
         let of_rates = self.throttles.batch_rows_max(&self.last_batch);
-        Placed { bytes, rows: if has_own_limit { self.batch_rows_max().max(1) } else { of_rates } }
+        Placed {
+            bytes,
+            rows: if self.has_own_row_limit() { self.batch_rows_max().max(1) } else { of_rates },
+        }
+    }
+
+    /// Whether the user has set `--batch-rows-max`. Its default exists to bound memory, and would fill only half a hold with
+    /// short rows. So transactions of pages obey only the user's own limit.
+    fn has_own_row_limit(&self) -> bool {
+        self.tuning().batch_rows_max != Tuning::default().batch_rows_max
     }
 
     /// How many rows of `edits`, which are prepared changes to a table's leaves, the next transaction should store.
     pub fn edit_rows(&self, edits: &Edits) -> u64 {
         let (room, last) = (self.placing_room(), &self.pages);
+        let rows_max =
+            if self.has_own_row_limit() { room.rows } else { room.rows.min(EDITED_ROWS_MAX) };
         let leaves = room.bytes * last.edited_leaves / self.wal.bytes(last.written_pages);
-        edits.count_in(leaves.max(EDITED_LEAVES_MIN)).clamp(1, self.batch_rows_max().max(1))
+        edits.count_in(leaves.max(EDITED_LEAVES_MIN)).clamp(1, rows_max)
     }
 
     pub(super) fn learn_from_pages(&mut self, bytes: u64, hold: Duration) {

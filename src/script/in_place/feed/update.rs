@@ -125,6 +125,8 @@ pub(crate) struct Update {
     defaults: Defaults,
     describer: Option<Arc<Describer>>,
     sealer: Option<Arc<Sealer>>,
+    /// Whether the statement has an undo log. Otherwise its blocks are empty.
+    pub makes_blocks: bool,
 }
 
 impl Update {
@@ -152,6 +154,7 @@ impl Update {
             has_rowids: table.key_kind != KeyKind::WithoutRowid,
             describer: None,
             sealer: None,
+            makes_blocks: true,
             defaults: Defaults::of(table, &shape.columns),
             declared_key: DeclaredKey::of(table, &shape),
             shape,
@@ -231,6 +234,9 @@ impl Update {
         rows: impl Iterator<Item = usize>,
         keeps_undo: bool,
     ) -> Result<Vec<u8>, DbError> {
+        if !self.makes_blocks {
+            return Ok(Vec::new());
+        }
         let sealer = self.sealer.as_ref().filter(|_| !proposals.whole_rows.is_empty());
         if sealer.is_none() && self.describer.is_none() {
             let mut block = UniformWriter::new(&self.shape, self.declared_key.as_ref(), keeps_undo);

@@ -1,7 +1,8 @@
 //! Runs an *own fill*: a file whose `UPDATE`s only compute the columns that it adds, each from its own row.
 //!
 //! 1. One transaction adds the columns under [reserved names](reservation), and begins to track the application's writes.
-//! 2. The `UPDATE`s run in ordinary batches, which skip the rows that the application has written.
+//! 2. The `UPDATE`s run in ordinary batches, which skip the rows that the application has written. They store the
+//!    [hashes] of their rows instead of an undo log.
 //! 3. The indexes are built, under reserved names too.
 //! 4. The written rows [catch up](catch_up), including those that were written [without triggers](inputs). The
 //!    transaction that finds no such row left is the *switch*: it gives the columns and the indexes the names and
@@ -22,11 +23,11 @@ mod catch_up;
 pub(crate) mod earlier;
 mod effort;
 mod fill;
-mod inputs;
+pub(crate) mod hashes;
+pub(crate) mod inputs;
 pub(crate) mod one_pass;
 pub(crate) mod onlookers;
 pub(crate) mod reservation;
-pub(crate) mod resets;
 
 use rusqlite::Connection;
 
@@ -71,8 +72,8 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let updates = reservation
         .rename_updates(&mut scratch, &options.functions)
         .map_err(|refusal| refused(migration, &steps[0].statement, refusal))?;
-    let mut inputs = Inputs::record(runner, &updates)?;
-    run_batches(runner, &updates, &changes)?;
+    let mut inputs = Inputs::new(runner, &updates)?;
+    run_batches(runner, &updates, &changes, &inputs)?;
     let names = reservation.indexes.iter();
     runner.job.pace.rename_indexes(
         names.map(|index| (index.working_name.clone(), index.name.to_owned())).collect(),
@@ -168,7 +169,12 @@ fn begin(runner: &mut Runner<'_, '_>, steps: &[Step], reservation: &Reservation<
 
 /// Runs the batches of each of `updates` that has not yet reached the end of its table, according to its counters in
 /// `changes`.
-fn run_batches(runner: &mut Runner<'_, '_>, updates: &[Step], changes: &[ChangeRow]) -> Result<()> {
+fn run_batches(
+    runner: &mut Runner<'_, '_>,
+    updates: &[Step],
+    changes: &[ChangeRow],
+    inputs: &Inputs,
+) -> Result<()> {
     let reads_clock = runner.ledger.own_fill().is_some_and(|fill| fill.reads_clock);
     if reads_clock {
         set_instant(runner.job.conn(), &runner.ledger.settings.now)?;
@@ -183,9 +189,9 @@ fn run_batches(runner: &mut Runner<'_, '_>, updates: &[Step], changes: &[ChangeR
         if !reads_clock {
             runner.ignore_unused_columns(rest, false)?;
         }
-        let count = match one_pass::run(runner, rest)? {
+        let count = match one_pass::run(runner, rest, Some(inputs))? {
             Some(count) => count,
-            None => batches::run(runner, rest, batched, None).map(|()| 1)?,
+            None => batches::run(runner, rest, batched, None, Some(inputs)).map(|()| 1)?,
         };
         rest = &rest[count..];
     }

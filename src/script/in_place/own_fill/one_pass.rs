@@ -12,6 +12,7 @@
 
 use rusqlite::Connection;
 
+use super::inputs::Inputs;
 use crate::analyse::Batched;
 use crate::analyse::fallible::calls_what_may_fail;
 use crate::analyse::rehearse::{How, Step};
@@ -120,7 +121,11 @@ fn join(updates: &[Update<'_>]) -> ParsedSql {
 
 /// Runs the first of `steps` in one pass with the `UPDATE`s that follow it. Returns the number of statements that it
 /// has run, or `None` if the first statement should run alone.
-pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<usize>> {
+pub(crate) fn run(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    inputs: Option<&Inputs>,
+) -> Result<Option<usize>> {
     let first = &steps[0];
     let Some(rehearsed) = first.batched().filter(|_| runner.ledger.own_fill().is_some()) else {
         return Ok(None);
@@ -149,7 +154,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
     note_sharing(runner, shared, &change)?;
     let how = How::Batched { batched: Box::new(batched.clone()), create: None };
     let joined = Step { sql, how, ..first.clone() };
-    batches::run(runner, &[&[joined], later].concat(), &batched, None)?;
+    batches::run(runner, &[&[joined], later].concat(), &batched, None, inputs)?;
     runner.forget_counters();
     Ok(Some(shared.len()))
 }

@@ -35,8 +35,8 @@ impl Batch<'_> {
         {
             self.stored.failure = Some((next.key.clone(), error.clone()));
         }
-        if let Some(marks) = self.driver().filter(|_| piece.next == 0) {
-            piece.reset_rows.iter().try_for_each(|key| marks.make_due(conn, key))?;
+        if let Some(hashes) = self.hashes {
+            hashes.store(conn, piece, end)?;
         }
         self.stored.ends.push(end);
         let taken = (end - piece.next) as u64;
