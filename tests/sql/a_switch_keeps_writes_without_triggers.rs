@@ -220,6 +220,84 @@ fn a_write_reaches_a_value_that_the_proof_cannot_compare() {
     }
 }
 
+/// Runs the file, and compares `query` with the plain file. Once `begins` holds, the application makes its `ordinary` write.
+/// The `unseen` write follows so many commits later, and is undone after the first commit at which `ends` holds.
+fn assert_forgets_value(
+    scene: &SqlFile,
+    [begins, ends]: [&str; 2],
+    (ordinary, delay): (&str, u32),
+    [unseen, undo]: [&str; 2],
+    query: &str,
+) {
+    let (copy, sql) = (scene.folder.path("plain.db"), scene.migration().text);
+    std::fs::copy(&scene.db, &copy).unwrap();
+    let writers = [connect_without_triggers(scene), connect(&scene.db)];
+    let (mut commits, mut is_undone) = (0, false);
+    let undone = &mut is_undone;
+    let monitor = AfterCommit(Mutex::new(move || {
+        let has = |sql| writers[1].prepare(sql).and_then(|mut one| one.exists([])) == Ok(true);
+        if *undone || commits == 0 && !has(begins) {
+            return;
+        }
+        if commits == 0 {
+            writers[1].execute_batch(ordinary).unwrap();
+        }
+        if commits == delay {
+            writers[0].execute_batch(unseen).unwrap();
+        } else if commits > delay && has(ends) {
+            writers[0].execute_batch(undo).unwrap();
+            *undone = true;
+        }
+        commits += 1;
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).expect(&sql);
+    drop(monitor);
+    assert!(is_undone, "no row was computed with {unseen}");
+    let plain = connect(&copy);
+    plain.execute_batch(&format!("{ordinary}; {sql}")).unwrap();
+    let wanted: String = plain.query_row(query, [], |row| row.get(0)).unwrap();
+    assert!(scene.read(query) == wanted, "{unseen} after {delay} commits");
+}
+
+#[test]
+fn no_row_keeps_the_result_of_a_value_that_has_come_and_gone() {
+    let sql = "UPDATE t SET n = n * coalesce((SELECT rate FROM rates WHERE id = t.kind), -1)";
+    let ends = "SELECT 1 FROM _dotfill_cut_1_copy0 WHERE n < 0";
+    let changed =
+        ["UPDATE rates SET rate = -5 WHERE id = 9", "UPDATE rates SET rate = 2 WHERE id = 9"];
+    let absent = ["DELETE FROM rates WHERE id = 9", "INSERT INTO rates VALUES (9, 2)"];
+    // After a delay, the write comes between two slices of one round.
+    for (writes, delay) in [(changed, 0), (changed, 1), (absent, 0), (absent, 1)] {
+        let mut scene = scene(BY_ROWID, sql);
+        scene.options.tuning.batch_rows_max = 2000;
+        scene.write(
+            "CREATE TABLE rates (id INTEGER PRIMARY KEY, rate INT); INSERT INTO rates SELECT id - 1, 2 FROM t;
+             INSERT INTO t SELECT NULL, 1, o.id, '', 0 FROM t, t AS o WHERE o.id <= 13;
+             UPDATE t SET kind = 9 WHERE id = 3000; CREATE INDEX by_kind ON t (kind)",
+        );
+        let ordinary = ("UPDATE t SET n = n + 1 WHERE id > 300", delay);
+        assert_forgets_value(
+            &scene,
+            [IS_PROVEN, ends],
+            ordinary,
+            writes,
+            "SELECT group_concat(n) FROM t",
+        );
+    }
+}
+
+#[test]
+fn no_random_value_keeps_a_value_that_has_come_and_gone() {
+    let sql = "UPDATE t SET n = old * 10 + abs(random() % 10); ALTER TABLE t DROP COLUMN old";
+    let moments = [
+        "SELECT 1 FROM _dotfill_cut_1_digests WHERE piece = x''",
+        "SELECT 1 FROM _dotfill_cut_1_copy0 WHERE n > 10",
+    ];
+    let writes = ["UPDATE t SET old = 77 WHERE id = 7", "UPDATE t SET old = 0 WHERE id = 7"];
+    let tens = "SELECT group_concat(n / 10) FROM t";
+    assert_forgets_value(&scene(BY_ROWID, sql), moments, ("", 0), writes, tens);
+}
+
 #[test]
 fn a_check_of_all_rows_sees_the_last_write() {
     let sql =

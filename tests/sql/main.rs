@@ -90,6 +90,7 @@ mod no_unchecked_write_goes_back;
 mod no_write_is_lost;
 mod nothing_grows_faster_than_its_table;
 mod older;
+mod only_triggers_write_a_copied_search_index;
 mod parts_take_subqueries_triggers_and_new_tables;
 mod plain_rows_are_stored_by_sets;
 mod plan_and_run_agree_on_costs;

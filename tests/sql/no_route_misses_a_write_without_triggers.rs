@@ -161,6 +161,36 @@ fn a_rebuild_that_continues_checks_its_earlier_rows_again() {
 }
 
 #[test]
+fn a_rebuild_refuses_a_row_that_was_valid_only_while_it_was_checked() {
+    let schema = format!(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT); {} INSERT INTO t SELECT x, nullif(x, 9000) FROM c",
+        rows(10_000)
+    );
+    let sql =
+        "CREATE TABLE u (id INTEGER PRIMARY KEY, n INT NOT NULL); INSERT INTO u SELECT * FROM t;
+        DROP TABLE t; ALTER TABLE u RENAME TO t";
+    let mut scene = SqlFile::new(&schema, sql);
+    // This limit keeps the ranges small.
+    (scene.options.tuning.stage_percent, scene.options.tuning.batch_rows_max) = (Some(100.0), 2000);
+    let mut writes = [(1, "1"), (9000, "NULL")].into_iter().peekable();
+    let ended = run_beside(&scene, |conn| {
+        let has_passed = |rows| {
+            has(
+                conn,
+                &format!(
+                    "SELECT 1 FROM _dotfill_scripts WHERE state ->> '$.cutover.copies[0].rows_done' >= {rows}"
+                ),
+            )
+        };
+        if let Some((_, value)) = writes.next_if(|(rows, _)| has_passed(*rows)) {
+            conn.execute_batch(&format!("UPDATE t SET n = {value} WHERE id = 9000")).unwrap();
+        }
+    });
+    assert_eq!(writes.len(), 0, "{ended:?}");
+    assert!(ended.unwrap_err().to_string().contains("NOT NULL"));
+}
+
+#[test]
 fn a_direct_write_to_a_search_index_after_the_proof_is_kept() {
     let proven =
         "SELECT 1 FROM _dotfill_scripts WHERE state ->> '$.cutover.proof.outcome' = 'passed'";

@@ -46,8 +46,8 @@ pub use self::model::{
 };
 pub use self::model::{Probe, Scalars, numeric_sql};
 pub use self::risks::{Cause, Risk};
-pub use self::search::Search;
 pub use self::search::why_not_copied;
+pub use self::search::{Mirror, Search};
 pub use self::seed::Seed;
 use crate::lineage::index_types::{ObjectId, StepId};
 

@@ -28,11 +28,32 @@ pub fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
     meanwhile: Meanwhile<'_, E>,
     work: impl FnOnce(&ReadProgress<'_>) -> Result<T> + Send,
 ) -> Result<T> {
+    if let Some(stop) = job.as_mut().pace.asked_to_stop() {
+        return Err(RunError::Stopped(stop));
+    }
+    let (value, polled) = run_beside_polling(job, leave, meanwhile, work);
+    polled.and(value)
+}
+
+/// Runs `work` on another thread to its end, even if the job must stop. Returns its result, and the error of such a stop.
+pub fn run_to_end<T: Send>(
+    job: &mut Job<'_>,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> (Result<T>, Result<()>) {
+    run_beside_polling(job, &Arc::default(), &mut |_| Ok(()), |_| work())
+}
+
+fn run_beside_polling<'a, E: AsMut<Job<'a>>, T: Send>(
+    job: &mut E,
+    leave: &Arc<AtomicBool>,
+    meanwhile: Meanwhile<'_, E>,
+    work: impl FnOnce(&ReadProgress<'_>) -> Result<T> + Send,
+) -> (Result<T>, Result<()>) {
     // The thread and its polling are compiled once for each engine.
-    let mut value = None;
+    let (mut value, mut polled) = (None, Ok(()));
     let work: Work<'_> = Box::new(|progress| work(progress).map(|made| value = Some(made)));
-    run_and_poll(job, leave, meanwhile, work)?;
-    Ok(value.expect("the work has succeeded"))
+    let done = run_and_poll(job, leave, meanwhile, work, &mut polled);
+    (done.map(|()| value.expect("the work has succeeded")), polled)
 }
 
 fn run_and_poll<'a, E: AsMut<Job<'a>>>(
@@ -40,10 +61,8 @@ fn run_and_poll<'a, E: AsMut<Job<'a>>>(
     leave: &Arc<AtomicBool>,
     meanwhile: Meanwhile<'_, E>,
     work: Work<'_>,
+    polled: &mut Result<()>,
 ) -> Result<()> {
-    if let Some(stop) = job.as_mut().pace.asked_to_stop() {
-        return Err(RunError::Stopped(stop));
-    }
     job.as_mut().pace_workers();
     let read_progress = ReadProgress::new(Stage::Verifying, "verifying", leave, &Quiet);
     let (end, ended) = bounded::<()>(0);
@@ -53,10 +72,9 @@ fn run_and_poll<'a, E: AsMut<Job<'a>>>(
             let _end = end;
             work(read_progress)
         })?;
-        let polled = caught("verifying", || poll_until_done(job, read_progress, &ended, meanwhile));
+        *polled = caught("verifying", || poll_until_done(job, read_progress, &ended, meanwhile));
         leave.store(polled.is_err(), Ordering::Relaxed);
-        let verified = verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
-        polled.and(verified)
+        verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })?
     })
 }
 

@@ -1,7 +1,8 @@
 //! How a job waits for the write lock: it polls often, measures the wait, and never gives up.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 use super::gap::turn_of_waiters;
 use super::monitor::Monitor;
 use super::pace::slow;
+use super::readers::{Observer, Readers};
 use super::throttle::SystemClock;
 use crate::db::locks::LockWatch;
 pub use crate::db::without_waiting;
@@ -33,6 +35,8 @@ thread_local! {
     static IS_STALLED: Cell<bool> = const { Cell::new(false) };
     /// See [`waiting_for_readers`]: the time, and when it has begun.
     static READERS_WAIT: Cell<(Duration, Option<Instant>)> = const { Cell::new((ATTEMPT, None)) };
+    /// The observer of the job's readers during that wait.
+    static OBSERVER: RefCell<Option<Arc<dyn Observer>>> = const { RefCell::new(None) };
 }
 
 /// Has the connection of a job give up a lock after a moment. Its transactions try again, and look
@@ -41,10 +45,17 @@ pub(crate) fn give_up_soon(conn: &mut Connection) -> Result<(), DbError> {
     conn.busy_handler(Some(wait_for_lock)).doing("configure the connection")
 }
 
-/// Runs a `checkpoint` that waits at most `time` for readers, once it has the write lock.
-pub(super) fn waiting_for_readers<T>(time: Duration, checkpoint: impl FnOnce() -> T) -> T {
+/// Runs a `checkpoint` that waits at most `time` for readers, once it has the write lock. The observer of the job's own
+/// `readers` renews its snapshot meanwhile.
+pub(super) fn waiting_for_readers<T>(
+    readers: &Readers,
+    time: Duration,
+    checkpoint: impl FnOnce() -> T,
+) -> T {
     let before = READERS_WAIT.replace((time, None));
+    OBSERVER.set(readers.observer());
     let done = checkpoint();
+    OBSERVER.set(None);
     READERS_WAIT.set(before);
     done
 }
@@ -64,6 +75,7 @@ fn wait_for_lock(tries: i32) -> bool {
         if now - since >= time {
             return false;
         }
+        OBSERVER.with_borrow(|observer| observer.iter().for_each(|observer| observer.renew()));
     }
 
     if IS_STALLED.get() {

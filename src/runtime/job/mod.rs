@@ -169,9 +169,9 @@ impl<'a> Job<'a> {
     /// Has `begin` begin snapshots under the write lock, so that all see the same rows. They can be read during the gap.
     pub fn begin_snapshots(
         &mut self,
-        begin: &mut dyn FnMut() -> Result<(), DbError>,
+        begin: &mut dyn FnMut(&Connection) -> Result<()>,
     ) -> Result<()> {
-        let done = self.commit(Batch::BOOKKEEPING, |_| Ok(begin()?));
+        let done = self.commit(Batch::BOOKKEEPING, begin);
         done.map_err(|error| self.explain_interruption(error))
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::ThreadId;
 use std::time::Duration;
 
@@ -22,6 +22,18 @@ const STOP_MAX: Duration = Duration::from_millis(100);
 /// The most values that wait for [`Readers::drop_later`].
 const SPENT_MAX: usize = 8;
 
+/// A watch that must know each state of the database from which the job computes. It keeps a snapshot open in between.
+pub(crate) trait Observer: Send + Sync {
+    /// Does the part of the next [`Self::observe`] that may take long.
+    fn prepare(&self) -> Result<()>;
+
+    /// See [`Readers::observe`].
+    fn observe(&self, conn: &Connection, schema: &str) -> Result<()>;
+
+    /// Replaces its snapshot by a new one if that is quick, so that the WAL can restart.
+    fn renew(&self);
+}
+
 pub struct Readers {
     db: PathBuf,
     functions: Functions,
@@ -31,6 +43,7 @@ pub struct Readers {
     /// The job's writer, once every other thread that reads has to yield.
     writer: OnceLock<ThreadId>,
     is_forbidden: OnceLock<()>,
+    observer: Mutex<Option<Weak<dyn Observer>>>,
 }
 
 impl Readers {
@@ -48,6 +61,7 @@ impl Readers {
             spent: ArrayQueue::new(SPENT_MAX),
             writer: OnceLock::new(),
             is_forbidden: OnceLock::new(),
+            observer: Mutex::default(),
         }
     }
 
@@ -59,6 +73,26 @@ impl Readers {
     /// Makes all reading stop the job. Its connection has uncommitted writes, which no other would see.
     pub(crate) fn forbid(&self) {
         self.is_forbidden.get_or_init(|| ());
+    }
+
+    /// Replaces the observer. It serves until it is dropped.
+    pub(crate) fn set_observer(&self, observer: Weak<dyn Observer>) {
+        *self.observer.lock() = Some(observer);
+    }
+
+    pub(crate) fn observer(&self) -> Option<Arc<dyn Observer>> {
+        self.observer.lock().as_ref()?.upgrade()
+    }
+
+    /// Keeps the next [`Self::observe`] short. Call it before a short piece of work.
+    pub fn prepare_to_observe(&self) -> Result<()> {
+        self.observer().map_or(Ok(()), |observer| observer.prepare())
+    }
+
+    /// Shows the snapshot of `conn` to the job's [watch](super::unlogged::ImageWatch), if it has one. `conn` must be in a
+    /// transaction that has done nothing yet, and have the application's database as its `schema`.
+    pub fn observe(&self, conn: &Connection, schema: &str) -> Result<()> {
+        self.observer().map_or(Ok(()), |observer| observer.observe(conn, schema))
     }
 
     /// Does a short piece of work, which the writer may wait for.
@@ -141,13 +175,16 @@ impl Readers {
         Stopped(&self.snapshots)
     }
 
-    /// Waits until the short snapshots that are open now have ended. Readers begin new ones meanwhile.
+    /// Waits until the short snapshots that are open now have ended, and renews that of the observer. Readers begin new
+    /// ones meanwhile.
     pub(crate) fn wait(&self) {
         let mut open = self.snapshots.open.lock();
         let later = open.next;
         while open.numbers.first().is_some_and(|oldest| *oldest < later) {
             self.snapshots.ended.wait(&mut open);
         }
+        drop(open);
+        self.observer().inspect(|observer| observer.renew());
     }
 }
 

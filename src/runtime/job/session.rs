@@ -5,6 +5,7 @@
 //! *body* is the closure that does its work.
 
 mod enclosed;
+mod own_commits;
 
 use std::cell::Cell;
 use std::path::Path;
@@ -16,6 +17,7 @@ use rusqlite::Connection;
 use rusqlite::hooks::Wal;
 
 use self::enclosed::Enclosure;
+pub(crate) use self::own_commits::OwnCommits;
 use super::alarm::Alarm;
 use super::budget::TransactionBudget;
 use super::edits::Editing;
@@ -78,6 +80,7 @@ pub struct Session<'a> {
     writer_seen: Option<Instant>,
     /// The WAL's count of commits when the last transaction began.
     commits: Option<u32>,
+    pub(super) own_commits: Arc<OwnCommits>,
     firing: Firing,
     matching: Option<MatchGuard>,
     pub(super) value_guard: Option<WriteGuard>,
@@ -155,6 +158,7 @@ pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connectio
 #[expect(clippy::unnecessary_wraps, reason = "the hook's signature")]
 fn count_pages(_: &mut Wal, pages: std::ffi::c_int) -> rusqlite::Result<()> {
     WAL_PAGES.set(u64::try_from(pages).unwrap_or(0));
+    own_commits::note_written();
     Ok(())
 }
 
@@ -228,6 +232,7 @@ impl<'a> Session<'a> {
             stands_back: false,
             writer_seen: None,
             commits: None,
+            own_commits: Arc::default(),
             throttle: None,
             beaten: None,
             has_timestamps: false,
@@ -253,6 +258,7 @@ impl<'a> Session<'a> {
             paced_gap: self.paced_gap.take(),
             editing: std::mem::take(&mut self.editing),
             agent_start: self.agent_start.clone(),
+            own_commits: Arc::clone(&self.own_commits),
             ..new
         };
         Ok(())
@@ -491,7 +497,7 @@ impl<'a> Session<'a> {
         }
         self.monitor.commit(false);
         // `Transaction::commit` would compile its statement under the lock each time.
-        conn.run("commit a batch", "COMMIT", []).map_err(|error| {
+        self.own_commits.count(|| conn.run("commit a batch", "COMMIT", [])).map_err(|error| {
             if error.is_row_error() { taken_back(Some(error.into())) } else { error.into() }
         })?;
         let hold = began.elapsed();
@@ -524,6 +530,11 @@ impl<'a> Session<'a> {
         let result = self.transact(body);
         listen(&mut self.conn, None)?;
         result
+    }
+
+    /// Replaces the flag that ends its waits for the lock and its interruptible transactions. Returns the former one.
+    pub fn replace_cancel(&mut self, cancel: Arc<AtomicBool>) -> Arc<AtomicBool> {
+        std::mem::replace(&mut self.cancel, cancel)
     }
 
     /// Reads whether the session still holds its lease, and whether somebody has asked the job to stop.

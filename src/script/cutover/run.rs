@@ -42,7 +42,6 @@ use crate::job::monitor;
 use crate::lineage::index_types::StepId;
 use crate::proof::Memory;
 use crate::runner::Runner;
-use crate::runner::unlogged::Start;
 use crate::statement::ledger::proof::{self, Record};
 
 /// How often the stages may begin again. It is counted separately for three reasons: the file needs a later `'now'`, a
@@ -258,8 +257,7 @@ fn run_stages<'c>(
     let mut writer = CopyWriter::new(tables, begun.counters);
     let (mut memory, began, paused) = (Memory::default(), Instant::now(), runner.job.pace.paused());
     if slices.plan.keeps_records() {
-        let start = Start::new(runner.job, slices.equipment, 0)?;
-        tables.unlogged.begin(runner.job.conn(), &start, &tables.logs)?;
+        tables.watch_unlogged_writes(runner.job, slices)?;
         kept_records::check_all(runner, slices, &mut writer)?;
     } else {
         memory = copy::fill(runner, slices, &mut writer, begun.measured, computed)?;

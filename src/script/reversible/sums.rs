@@ -11,7 +11,6 @@
 //! else could commit. If the run is killed meanwhile, that moment is gone, and the rollback cannot tell.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -24,10 +23,11 @@ use super::untouched::refuse_unlogged;
 use super::{Kept, Names, blocked, is_same};
 use crate::db::quote::{chain, ident, list};
 use crate::db::{self, DbError, Sql};
-use crate::job::cancellable::run_cancellable;
-use crate::job::error::{Result, RunError};
+use crate::job::cancellable::run_to_end;
+use crate::job::error::Result;
 use crate::runner::Runner;
 use crate::runner::reading::Reading;
+use crate::runner::unlogged::{CellWatch, as_integer};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way_back::{ColumnSums, Sums};
 
@@ -36,9 +36,6 @@ const WHAT: &str = "look for writes without triggers";
 /// The most cells, and the most bytes of them, that the switch adds up under its lock.
 const LOCKED_CELLS_MAX: u64 = 50_000;
 const LOCKED_BYTES_MAX: u64 = 4 << 20;
-/// For how long, and how often, a run that must stop tries to get the lock for its sums.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
-const TRY_EVERY: Duration = Duration::from_millis(1);
 
 /// Gives `kept` the sums of as many changed tables as the switch has time for, and the names of the others. The `logs`
 /// exist, and are empty.
@@ -105,8 +102,7 @@ impl SwitchSums {
 
     /// Stores the sums of a file that has switched. A request to stop waits for that, because no later run could do it.
     pub fn record(self, runner: &mut Runner<'_, '_>) -> Result<()> {
-        let (Some(mut reader), Some(kept)) = (self.reader, runner.ledger.undo.way_back.clone())
-        else {
+        let (Some(reader), Some(kept)) = (self.reader, runner.ledger.undo.way_back.clone()) else {
             return Ok(());
         };
         // Without a WAL, the commit has begun no snapshot.
@@ -116,42 +112,31 @@ impl SwitchSums {
                 return Ok(());
             }
         }
-        let (names, mut sums) = (Names(runner.ledger.n), None);
-        let (reader_ref, sums_ref) = (&mut reader, &mut sums);
-        let mut read = move || {
-            if sums_ref.is_none() {
-                let mut logs = Log::read_all(reader_ref, names, &kept.logged)?;
-                logs.retain(|log| kept.unsummed.iter().any(|name| *name == log.table.name));
-                *sums_ref = Some(read_tables(reader_ref, names, logs.iter())?);
-            }
-            Result::Ok(())
-        };
-        let waited = run_cancellable(runner.job, &Arc::default(), &mut |_| Ok(()), |_| read());
-        read()?;
-        drop(reader);
-        runner.retry_on_schema_change(|runner| store(runner, sums.as_ref()))?;
-        waited
+        let names = Names(runner.ledger.n);
+        let (sums, waited) = run_to_end(runner.job, move || {
+            let mut logs = Log::read_all(&reader, names, &kept.logged)?;
+            logs.retain(|log| kept.unsummed.iter().any(|name| *name == log.table.name));
+            Ok(read_tables(&reader, names, logs.iter())?)
+        });
+        let sums = sums?;
+        // After a request to stop, a transaction would no longer wait for the lock.
+        let cancel = runner.job.session.replace_cancel(Arc::default());
+        let stored = runner.retry_on_schema_change(|runner| store(runner, &sums));
+        runner.job.session.replace_cancel(cancel);
+        stored.and(waited)
     }
 }
 
-/// Adds the `sums` that were missing to the ledger, also after a request to stop.
-fn store(runner: &mut Runner<'_, '_>, sums: Option<&Sums>) -> Result<()> {
-    let mut ledger = runner.ledger.clone();
-    if let Some((kept, sums)) = ledger.undo.way_back.as_mut().zip(sums) {
-        kept.sums.get_or_insert_default().extend(sums.clone());
-        kept.unsummed.clear();
-    }
-    let began = Instant::now();
-    // After such a request, a transaction no longer waits for the lock.
-    while let Err(error) = runner.job.session.transact(|conn| Ok(ledger.save(conn)?)) {
-        let is_locked = matches!(error, RunError::Db(DbError::Interrupted { .. }));
-        if !is_locked || began.elapsed() > STOP_PATIENCE {
-            return Err(error);
+/// Adds the `sums` that were missing to the ledger.
+fn store(runner: &mut Runner<'_, '_>, sums: &Sums) -> Result<()> {
+    let add = |_: &Connection, ledger: &mut Ledger| {
+        if let Some(kept) = &mut ledger.undo.way_back {
+            kept.sums.get_or_insert_default().extend(sums.clone());
+            kept.unsummed.clear();
         }
-        std::thread::sleep(TRY_EVERY);
-    }
-    runner.ledger = ledger;
-    Ok(())
+        Ok(())
+    };
+    runner.transact(add).map(drop)
 }
 
 /// Refuses a rollback that has no sums of the switch to compare with, unless it `accepts_loss`.
@@ -184,10 +169,18 @@ pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>)
     logs.filter(|log| !is_unchanged(log)).collect()
 }
 
-/// Computes the sums that the tables of `logs` had at the switch, by subtracting the logs from a current snapshot.
-pub(super) fn read(runner: &mut Runner<'_, '_>, names: Names, logs: &[&Log]) -> Result<Sums> {
-    Reading::new(runner)
-        .long_snapshot(runner, |conn| Ok(read_tables(conn, names, logs.iter().copied())?))
+/// Computes the sums that the tables of `logs` had at the switch, by subtracting the logs from a current snapshot. The
+/// `watch` observes that.
+pub(super) fn read(
+    runner: &mut Runner<'_, '_>,
+    names: Names,
+    logs: &[&Log],
+    watch: Option<&CellWatch>,
+) -> Result<Sums> {
+    Reading::new(runner).long_snapshot(runner, |conn| {
+        watch.map_or(Ok(()), |watch| watch.observe(conn))?;
+        Ok(read_tables(conn, names, logs.iter().copied())?)
+    })
 }
 
 fn read_tables<'l>(
@@ -244,22 +237,13 @@ fn read_table(conn: &Connection, log: &Log, has_rowids: bool) -> Result<ColumnSu
 /// Hashes a cell. An integer and an equal real get the same hash, because a log need not record a change of the type
 /// alone.
 fn hash_cell(value: ValueRef<'_>) -> u64 {
-    match value {
+    match as_integer(value) {
         ValueRef::Null => xxh3_64_with_seed(&[], 0),
         ValueRef::Integer(number) => xxh3_64_with_seed(&number.to_le_bytes(), 1),
-        ValueRef::Real(number) => match as_integer(number) {
-            Some(integer) => hash_cell(ValueRef::Integer(integer)),
-            None => xxh3_64_with_seed(&number.to_le_bytes(), 2),
-        },
+        ValueRef::Real(number) => xxh3_64_with_seed(&number.to_le_bytes(), 2),
         ValueRef::Text(bytes) => xxh3_64_with_seed(bytes, 3),
         ValueRef::Blob(bytes) => xxh3_64_with_seed(bytes, 4),
     }
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "the number is whole, and within the range")]
-fn as_integer(number: f64) -> Option<i64> {
-    let limit = 2_f64.powi(63);
-    (number.fract() == 0.0 && (-limit..limit).contains(&number)).then_some(number as i64)
 }
 
 impl ColumnSums {
@@ -330,7 +314,7 @@ pub(super) fn check(
     accepts_loss: bool,
 ) -> Result<Sums> {
     let logs = list_changed(down.kept, down.new.iter().map(|new_table| &new_table.log));
-    let present = read(runner, down.names, &logs)?;
+    let present = read(runner, down.names, &logs, None)?;
     let Some(switched) = down.kept.sums.as_ref().filter(|_| !accepts_loss) else {
         return Ok(present);
     };

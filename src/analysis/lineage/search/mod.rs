@@ -13,7 +13,7 @@ pub(super) use self::refill::{
     Refill, Refills, Triggers, find_refills, leave_out_refilled_triggers, needed_refills,
 };
 use self::table::Command;
-pub use self::table::Search;
+pub use self::table::{Mirror, Search};
 pub(super) use self::triggers::leave_out_idle_triggers;
 use super::context::Catalog;
 use super::model::{Kind, Object, TableShape};

@@ -24,7 +24,7 @@ use rusqlite::Connection;
 use super::super::context::{Catalog, Functions, StatementState};
 use super::super::model::{Event, Kind, Trigger};
 use super::mirror::{Entry, Pair};
-use super::table::Search;
+use super::table::{Mirror, Search};
 use super::triggers::finds_nothing;
 use crate::analyse::rehearse::Step;
 use crate::db::quote::{all, ident, list};
@@ -137,7 +137,7 @@ pub(crate) fn find_refills(
 
 /// Whether an object may be an FTS5 table that the file has neither created nor rebuilt.
 pub(super) fn is_unfilled(kind: &Kind) -> bool {
-    matches!(kind, Kind::Foreign | Kind::Search(Search { is_refilled: true, .. }))
+    matches!(kind, Kind::Foreign | Kind::Search(Search { mirror: Some(_), .. }))
 }
 
 fn drops(step: &Step, wanted_kind: &str, wanted: &str) -> bool {
@@ -180,8 +180,11 @@ impl Refill {
         // The file may have renamed columns.
         let source = &catalog.sources[source];
         let columns = object.origins.iter().map(|at| Some(source.column_sql((*at)?))).collect();
-        let former =
-            Pair { columns, ..pair }.read_entry(catalog, definitions).ok_or(OTHER_TRIGGERS)?;
+        let pair = Pair { columns, ..pair };
+        let former = pair.read_entry(catalog, definitions).ok_or(OTHER_TRIGGERS)?;
+        let read = pair.columns_of(&former).filter_map(|at| object.origins[at]);
+        let columns = read.map(|at| source.columns[at].name.clone()).collect();
+        let select_entry = select_entry(&search, &source.table.sql(), &former);
         let fill = format!(
             "INSERT INTO {} (rowid, {}) SELECT {}, {} FROM {}",
             ident(index),
@@ -203,11 +206,20 @@ impl Refill {
             stored.as_ref().map(|(name, entry)| differs(name, &source.table.sql(), entry, only))
         };
         let comparison = differs(None).map(|condition| format!("SELECT 1 WHERE {condition}"));
-        search.is_entry_current = differs(Some("_dotfill_id")).map(|sql| format!("NOT ({sql})"));
-        search.is_refilled = true;
+        let is_entry_current = differs(Some("?1")).map(|sql| format!("SELECT 1 WHERE NOT ({sql})"));
+        let mirror =
+            Mirror { table: source.table.clone(), columns, select_entry, is_entry_current };
+        search.mirror = Some(Box::new(mirror));
         let statements = [format!("DELETE FROM {}", ident(index)), fill].map(ParsedSql::new);
         Ok(Self { table, indexed, triggers, search, statements, comparison })
     }
+}
+
+/// The query for the rowid and the values of the `entry` of the row `?1` of `table`, in the order of the index's columns.
+fn select_entry(search: &Search, table: &str, Entry { rowid, values }: &Entry) -> String {
+    let value = |column: &String| values.iter().find(|(name, _)| name.eq_ignore_ascii_case(column));
+    let values = list(search.columns.iter().filter_map(value).map(|(_, sql)| sql.clone()));
+    format!("SELECT {rowid}, {values} FROM main.{table} WHERE {rowid} = ?1")
 }
 
 /// The condition that `entries` lacks the `entry` of a row of `table`, or has another. It concerns `only` one rowid, if

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use rusqlite::Connection;
 
 use super::super::syntax::unquoted;
+use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Sql};
+use crate::db::{self, DbError, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::text::table::{CreateVirtualTable, ModuleArgument};
 use crate::text::tokens::Tokens;
@@ -25,15 +26,27 @@ pub struct Search {
     pub(super) content: Option<(String, String)>,
     /// Whether it stores its content. If not, only the rowid ties an entry to a row of the application.
     pub has_content: bool,
-    /// Whether it exists, and slices [refill](super::refill) it in place of its triggers.
-    pub is_refilled: bool,
-    /// For such an index, the condition that it stores what its triggers give for the rowid `_dotfill_id`. It is `None`
-    /// if the index stores only terms.
-    pub is_entry_current: Option<String>,
+    /// False with `detail = none`.
+    pub has_positions: bool,
+    /// Its table, if it exists, and slices [refill](super::refill) it in place of its triggers.
+    pub mirror: Option<Box<Mirror>>,
     /// Its arguments, without those that say where the content is.
     arguments: Vec<String>,
     /// The values that the file leaves for [`STORAGE_OPTIONS`].
     pub options: BTreeMap<String, i64>,
+}
+
+/// The table whose rows the triggers of an existing index keep there, as it is before the file.
+#[derive(Clone, Debug)]
+pub struct Mirror {
+    pub table: Table,
+    /// The columns that an entry reads.
+    pub columns: Vec<String>,
+    /// The query for the entry of the row `?1`, as the parameters of [`Search::insert`].
+    pub select_entry: String,
+    /// A query that has a row if the index stores what its triggers give for the rowid `?1`. It is `None` if the index stores
+    /// only terms.
+    pub is_entry_current: Option<String>,
 }
 
 /// What an `INSERT` into the column with the table's own name does.
@@ -50,7 +63,7 @@ impl Search {
         let table = CreateVirtualTable::parse(sql).filter(|table| table.module == "fts5")?;
         let (mut columns, mut arguments) = (Vec::new(), Vec::new());
         let (mut content, mut key) = (None, "rowid".to_owned());
-        let mut has_content = true;
+        let (mut has_content, mut has_positions) = (true, true);
         for ModuleArgument { text, name, value } in table.arguments {
             let option = value.is_some().then(|| name.to_ascii_lowercase());
             let value = value.unwrap_or_default();
@@ -60,6 +73,10 @@ impl Search {
                 }
                 Some("content_rowid") => key = value,
                 Some("tokenize" | "prefix" | "detail" | "columnsize" | "tokendata") | None => {
+                    if option.as_deref() == Some("detail") {
+                        // FTS5 accepts any beginning of the value.
+                        has_positions = !"none".starts_with(&value.to_ascii_lowercase());
+                    }
                     columns.extend(option.is_none().then_some(name));
                     arguments.push(text.to_owned());
                 }
@@ -71,8 +88,8 @@ impl Search {
             columns,
             content,
             has_content,
-            is_refilled: false,
-            is_entry_current: None,
+            has_positions,
+            mirror: None,
             arguments,
             options: BTreeMap::new(),
         })
@@ -125,6 +142,12 @@ impl Search {
         )
     }
 
+    /// The statement that adds an entry to the table `name`. It takes the rowid, and the value of each column.
+    pub fn insert(&self, name: &str) -> String {
+        let values = parameters(1 + self.columns.len());
+        format!("INSERT INTO {name} (rowid, {}) VALUES ({values})", self.column_list())
+    }
+
     /// An ordinary table with its columns that stores rows as the content of [`Self::copy`] does.
     pub fn content(&self, name: &str) -> String {
         format!("CREATE TABLE {name} (_dotfill_id INTEGER PRIMARY KEY, {})", self.column_list())
@@ -157,7 +180,7 @@ impl Search {
                     Command::Rows(vec![clear, fill])
                 }
                 // The copy is built in one segment. Without a statement, the switch would optimise the former index.
-                ("optimize", _) if self.is_refilled => {
+                ("optimize", _) if self.mirror.is_some() => {
                     Command::Rows(vec![format!("{clear} WHERE 0")])
                 }
                 ("delete-all", _) => Command::Rows(vec![clear]),

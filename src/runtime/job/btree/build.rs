@@ -467,13 +467,8 @@ fn build_one(
         }
     }
     for _ in 0..TRIES {
-        log.as_mut().map_or(Ok(()), |log| log.watch_cells(job))?;
-        let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
-        let expected = match scanned {
-            Some(scanned) if is_unwritten => Expected::Scanned(scanned, log.as_ref()),
-            _ => Expected::Table(scanned.map(|scanned| scanned.entries), log.as_ref()),
-        };
-        let (entries, flaw) = compare(job, index, holder, expected)?;
+        let (entries, flaw) =
+            compare_and_watch(job, (index, holder), log.as_mut(), scanned, sort.data_version)?;
         if flaw.is_some() {
             return Ok(flaw);
         }
@@ -497,6 +492,39 @@ fn build_one(
                   for fewer writes, then repeat the command"
             .to_owned(),
     })
+}
+
+/// Compares `holder` with its table, and gives `log` a new watch. The job had this `data_version` before its scan.
+///
+/// The watch begins at the very state that is compared, so a value cannot come and go between the two.
+fn compare_and_watch(
+    job: &mut Job<'_>,
+    (index, holder): (&Definition, &Holder),
+    log: Option<&mut WriteLog<'_>>,
+    scanned: Option<Checksum>,
+    data_version: i64,
+) -> Result<(u64, Option<Flaw>)> {
+    let Some(log) = log else {
+        let expected =
+            scanned.map_or(Expected::Table(None, None), |sum| Expected::Scanned(sum, None));
+        return compare(job, index, holder, expected, &mut |_| Ok(()));
+    };
+    if let Some(scanned) = scanned {
+        log.watch = log.begin_watch(job.conn(), &WriteLog::prepare_watch(job)?)?;
+        if job.session.data_version()? == data_version {
+            return compare(job, index, holder, Expected::Scanned(scanned, Some(log)), &mut |_| {
+                Ok(())
+            });
+        }
+    }
+    log.watch = None;
+    let (start, mut watch) = (WriteLog::prepare_watch(job)?, None);
+    let expected = Expected::Table(scanned.map(|scanned| scanned.entries), Some(log));
+    let compared = compare(job, index, holder, expected, &mut |conn| {
+        log.begin_watch(conn, &start).map(|begun| watch = begun)
+    });
+    log.watch = watch;
+    compared
 }
 
 /// What follows the comparison of a holder.

@@ -126,14 +126,16 @@ pub(super) enum Flaw {
     Rounded,
 }
 
-/// Returns the number of entries of `holder`, and its flaw.
+/// Returns the number of entries of `holder`, and its flaw. It calls `at_snapshot` with the job's connection, which holds
+/// the write lock, at the moment whose rows it compares.
 pub(super) fn compare(
     job: &mut Job<'_>,
     index: &Definition,
     holder: &Holder,
     expected: Expected<'_>,
+    at_snapshot: &mut dyn FnMut(&Connection) -> Result<()>,
 ) -> Result<(u64, Option<Flaw>)> {
-    let sums = sum(job, &[(index, Held::By(holder))], expected)?[0];
+    let sums = sum(job, &[(index, Held::By(holder))], expected, at_snapshot)?[0];
     let mut flaw = sums.find_flaw(holder);
     if sums.has_large_reals {
         let leave = Arc::default();
@@ -172,7 +174,7 @@ pub(super) fn compare_existing(job: &mut Job<'_>, indexes: &[(&str, &Definition)
     let indexes: Vec<_> = indexes.iter().map(|(name, index)| (*index, Held::In(name))).collect();
     let alike = indexes.chunk_by(|(one, _), (next, _)| one.has_rows_of(next));
     for group in alike.flat_map(|group| group.chunks(INDEXES_MAX)) {
-        match sum(job, group, Expected::Table(None, None)) {
+        match sum(job, group, Expected::Table(None, None), &mut |_| Ok(())) {
             Ok(sums) if sums.iter().all(|one| one.agree()) => {}
             // Building the index names the row for which an expression fails.
             Err(RunError::Db(error))
@@ -191,6 +193,7 @@ fn sum(
     job: &mut Job<'_>,
     indexes: &[(&Definition, Held<'_>)],
     expected: Expected<'_>,
+    at_snapshot: &mut dyn FnMut(&Connection) -> Result<()>,
 ) -> Result<Vec<Sums>> {
     let (leave, first) = (Arc::<AtomicBool>::default(), indexes[0].0);
     let mut sums = vec![Sums::default(); indexes.len()];
@@ -210,7 +213,10 @@ fn sum(
     let unlisted = if matches!(expected, Expected::Table(..)) { indexes.len() } else { 0 };
     let readers = open_readers(job, threads.min(parts.len() + unlisted), &leave)?;
     readers.iter().try_for_each(|conn| first.equip(conn))?;
-    job.begin_snapshots(&mut || readers.iter().try_for_each(db::begin_snapshot))?;
+    job.begin_snapshots(&mut |conn| {
+        readers.iter().try_for_each(db::begin_snapshot)?;
+        at_snapshot(conn)
+    })?;
     let names: Vec<&str> = indexes.iter().map(|(index, _)| index.name.as_str()).collect();
     job.pace.stage_of_indexes(Stage::Verifying, &names);
     let reads_pages = !job.options.sql.no_pages && RawPages::are_available();

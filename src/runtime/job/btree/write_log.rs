@@ -25,7 +25,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::pace::Backlog;
 use crate::job::track::{self, Triggers};
-use crate::job::unlogged::{CellWatch, Log, LoggedTable};
+use crate::job::unlogged::{CellWatch, Log, LoggedTable, Start};
 
 const WHAT: &str = "apply the application's writes to an index";
 
@@ -125,15 +125,17 @@ impl<'l> WriteLog<'l> {
         Self { index, old, current: index.select(&table.sql(), &is_at), name, watch: None }
     }
 
-    /// Begins to watch the columns that the index reads, in place of an earlier watch.
-    pub fn watch_cells(&mut self, job: &Job<'_>) -> Result<()> {
-        let cells = LoggedTable::of_cells(&self.index.table, &self.index.reads);
+    /// Prepares [`Self::begin_watch`].
+    pub fn prepare_watch(job: &Job<'_>) -> Result<Start, DbError> {
         let equipment =
             Equipment { functions: job.options.functions.clone(), ..Equipment::default() };
-        self.watch = None;
-        let tables = vec![LoggedTable { log: Log::OldCells, ..cells }];
-        self.watch = CellWatch::begin_before_scan(job, &equipment, tables)?;
-        Ok(())
+        Ok(Start::new(job, &equipment, 0)?.before_scan(job))
+    }
+
+    /// Begins to watch the columns that the index reads. `conn` is the job's connection.
+    pub fn begin_watch(&self, conn: &Connection, start: &Start) -> Result<Option<CellWatch>> {
+        let cells = LoggedTable::of_cells(&self.index.table, &self.index.reads);
+        CellWatch::begin_at(conn, start, vec![LoggedTable { log: Log::OldCells, ..cells }])
     }
 
     /// Tells the watch that the records up to number `last` are applied.

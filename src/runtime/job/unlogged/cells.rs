@@ -7,6 +7,7 @@
 //! # How a route uses it
 //! 1. It calls [`CellWatch::begin`] before it reads the rows from which it computes its results. What an earlier process
 //!    has computed was not watched, so the route computes or compares that again.
+//!    It passes the snapshot of those rows to [`CellWatch::observe`], or begins the watch under the same write lock.
 //! 2. It calls [`CellWatch::note`] in each transaction that brings the results of some rows up to date, and for the rows
 //!    whose watched cells it writes itself. Its writes to other columns need no note.
 //! 3. Before a transaction that is to show results, it calls [`CellWatch::sweep`], and catches up with those rows.
@@ -15,22 +16,25 @@
 //!
 //! If a sweep cannot tell, the route returns to step 1, or stops.
 //!
-//! With [`super::Log::Values`], a route notes nothing. A row then counts as changed only if its log does not explain its
+//! With [`Log::Values`], a route notes nothing. A row then counts as changed only if its log does not explain its
 //! cells, and only until the next sweep.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rusqlite::{Connection, Row, params_from_iter};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::notes::{Notes, Numbered, decode, encode_key, push_key_value, select_row};
-use super::{LoggedTable, Missing, Start, UnloggedWrites, WHAT};
+use super::watch::Watch;
+use super::{Log, LoggedTable, Start, WHAT};
 use crate::connection::Equipment;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Position, Sql, Table};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
+use crate::job::readers::Observer;
 
 /// The most rows that a check reads under the write lock.
 const LOCKED_ROWS_MAX: u64 = 1 << 14;
@@ -43,7 +47,11 @@ pub(super) const ABSENT: i64 = 0;
 pub type Changed = Vec<Vec<Position>>;
 
 /// Finds the rows whose watched cells have changed. The documentation of its module says how to use it.
-pub struct CellWatch(UnloggedWrites);
+pub struct CellWatch(Watch);
+
+/// Decides whether the changes of a step are harmless. It also gets a connection that sees the former baseline, as far as
+/// [`Log::Judged`] promises that, and one that sees the present rows.
+pub type Judge<'j> = &'j (dyn Fn(&Changed, [&Connection; 2]) -> Result<bool> + Sync);
 
 impl LoggedTable {
     /// Describes a watch of the key of `table`, and of these `columns`. For a virtual column, it watches the stored
@@ -54,7 +62,7 @@ impl LoggedTable {
         let stored =
             table.stored_columns().filter(|column| wanted.iter().any(|name| name == column.name));
         let linking = stored.map(|column| ident(&column.name)).collect();
-        Self { table: table.clone(), linking, log: super::Log::None }
+        Self { table: table.clone(), linking, log: Log::None }
     }
 }
 
@@ -66,8 +74,7 @@ impl CellWatch {
         equipment: &Equipment,
         tables: Vec<LoggedTable>,
     ) -> Result<Option<Self>> {
-        let start = Start::new(job, equipment, 0)?;
-        Ok(UnloggedWrites::begin(job.conn(), &start, tables)?.map(Self))
+        Self::begin_at(job.conn(), &Start::new(job, equipment, 0)?, tables)
     }
 
     /// As [`Self::begin`], for a route that now scans the tables, and writes little. See [`Start::before_scan`].
@@ -76,12 +83,26 @@ impl CellWatch {
         equipment: &Equipment,
         tables: Vec<LoggedTable>,
     ) -> Result<Option<Self>> {
-        let start = Start::new(job, equipment, 0)?.before_scan(job);
-        Ok(UnloggedWrites::begin(job.conn(), &start, tables)?.map(Self))
+        Self::begin_at(job.conn(), &Start::new(job, equipment, 0)?.before_scan(job), tables)
+    }
+
+    /// As [`Self::begin`], also inside a transaction of the job's connection `conn`.
+    pub fn begin_at(
+        conn: &Connection,
+        start: &Start,
+        tables: Vec<LoggedTable>,
+    ) -> Result<Option<Self>> {
+        Ok(Watch::begin(conn, start, tables)?.map(Self))
+    }
+
+    /// Counts the rows as changed that differ in the snapshot of `conn`, even if they get their former cells back. `conn` must
+    /// be in a transaction that has done nothing yet, and must not hold the write lock.
+    pub fn observe(&self, conn: &Connection) -> Result<()> {
+        self.0.shared.observe(conn, "main")
     }
 
     pub fn tables(&self) -> &[LoggedTable] {
-        self.0.tables()
+        &self.0.shared.tables
     }
 
     /// Records that the caller's results are up to date for the rows at `keys` of table number `at`, as `conn` sees
@@ -92,10 +113,10 @@ impl CellWatch {
         at: usize,
         keys: impl IntoIterator<Item = Position>,
     ) -> Result<(), DbError> {
-        note(&self.0.notes.lock(), conn, (at, &self.tables()[at]), keys)
+        note(&self.0.shared.notes.lock(), conn, (at, &self.tables()[at]), keys)
     }
 
-    /// For [`super::Log::OldCells`]: records that the caller has removed the results of the images that the query
+    /// For [`Log::OldCells`]: records that the caller has removed the results of the images that the query
     /// `images` returns.
     pub(crate) fn note_removed(
         &self,
@@ -103,7 +124,7 @@ impl CellWatch {
         at: usize,
         images: &str,
     ) -> Result<(), DbError> {
-        let notes = self.0.notes.lock();
+        let notes = self.0.shared.notes.lock();
         let notes = notes.begin()?;
         for hash in conn.all(WHAT, images, [], hash_image)? {
             notes.run(WHAT, "INSERT OR IGNORE INTO removed VALUES (?1, ?2)", (at, hash))?;
@@ -114,39 +135,79 @@ impl CellWatch {
     /// Returns the changed rows, and takes a new baseline. It holds no lock, and obeys requests to stop. Returns `None`
     /// if it cannot tell, as when the folder for temporary files was full.
     pub fn sweep(&self, job: &mut Job<'_>) -> Result<Option<Changed>> {
-        if self.is_untouched(job.conn())? {
+        self.sweep_and_judge(job, &Arc::default(), &|_, _| Ok(true))
+    }
+
+    /// As [`Self::sweep`], but it also returns `None` if `judge` objects to the changes. It sets `leave` if the job
+    /// must stop.
+    pub fn sweep_and_judge(
+        &self,
+        job: &mut Job<'_>,
+        leave: &Arc<AtomicBool>,
+        judge: Judge<'_>,
+    ) -> Result<Option<Changed>> {
+        if self.is_untouched() {
             return Ok(Some(vec![Vec::new(); self.tables().len()]));
         }
-        let (data_version, leave) = (job.session.data_version()?, Arc::default());
-        let sweep = || self.0.sweep(data_version, &leave);
-        Ok(run_cancellable(job, &leave, &mut |_| Ok(()), |_| sweep())?.map(into_keys))
+        let (shared, mut changed) = (&self.0.shared, None);
+        let is_kept = run_cancellable(job, leave, &mut |_| Ok(()), |_| {
+            shared.sweep(leave, &mut |notes, sides| {
+                self.report(notes, sides, judge).map(|rows| changed = rows)
+            })
+        })?;
+        let changed = changed.filter(|_| is_kept);
+        let is_empty = changed.as_ref().is_some_and(|tables| tables.iter().all(Vec::is_empty));
+        shared.has_findings.store(!is_empty, Relaxed);
+        Ok(changed)
     }
 
     /// Returns the changed rows, or `None` if a sweep must come first. `conn` is the job's connection, which holds the
     /// write lock and has not written the tables in this transaction.
     pub fn check(&self, conn: &Connection) -> Result<Option<Changed>> {
-        if self.is_untouched(conn)? {
+        self.check_and_judge(conn, &|_, _| Ok(true))
+    }
+
+    /// As [`Self::check`], but it also returns `None` if `judge` objects to the changes.
+    pub fn check_and_judge(&self, conn: &Connection, judge: Judge<'_>) -> Result<Option<Changed>> {
+        if self.is_untouched() {
             return Ok(Some(vec![Vec::new(); self.tables().len()]));
         }
         let noted = format!("SELECT 1 FROM rows LIMIT 1 OFFSET {LOCKED_ROWS_MAX}");
-        if self.0.notes.lock().begin()?.has(WHAT, &noted, [])? {
-            return Ok(None);
+        let (shared, mut changed) = (&self.0.shared, None);
+        if !shared.notes.lock().conn.has(WHAT, &noted, [])? {
+            shared.compare_under_lock(conn, &mut |notes, sides| {
+                self.report(notes, sides, judge).map(|rows| changed = rows)
+            })?;
         }
-        Ok(self.0.compare_under_lock(conn)?.map(into_keys))
+        Ok(changed)
     }
 
     /// Whether no other connection has committed since the baseline, and no row was changed then.
-    fn is_untouched(&self, conn: &Connection) -> Result<bool, DbError> {
-        Ok(self.0.is_quiet(conn)? && self.0.was_complete())
+    fn is_untouched(&self) -> bool {
+        self.0.shared.is_quiet() && !self.0.shared.has_findings.load(Relaxed)
+    }
+
+    /// Takes the changed rows from `notes` at the end of a step. Returns `None` if `judge` objects to them.
+    fn report(
+        &self,
+        notes: &Connection,
+        sides @ [_, present]: [&Connection; 2],
+        judge: Judge<'_>,
+    ) -> Result<Option<Changed>> {
+        let take = "DELETE FROM found WHERE tbl = ?1 RETURNING image";
+        let list = |(at, logged): Numbered<'_>| match logged.log {
+            Log::None | Log::OldCells => settle(notes, present, (at, logged)),
+            _ => {
+                notes.all(WHAT, take, [at], |row| Ok(Position(decode(row.get_ref(0)?.as_blob()?))))
+            }
+        };
+        let changed = self.tables().iter().enumerate().map(list).collect::<Result<_, _>>()?;
+        Ok(judge(&changed, sides)?.then_some(changed))
     }
 }
 
-fn into_keys(missing: Missing) -> Changed {
-    missing.into_iter().map(|keys| keys.into_iter().map(Position).collect()).collect()
-}
-
 /// Records the present hashes of the rows at `keys` in `notes`; see [`CellWatch::note`].
-pub(super) fn note(
+fn note(
     notes: &Notes,
     conn: &Connection,
     (at, logged): Numbered<'_>,
@@ -160,7 +221,7 @@ pub(super) fn note(
         for key in
             [Some(&key), own_key.as_ref().filter(|other_key| **other_key != key)].iter().flatten()
         {
-            if logged.log == super::Log::OldCells {
+            if logged.log == Log::OldCells {
                 let sql = "INSERT OR IGNORE INTO former SELECT tbl, hash, key FROM rows \
                                WHERE tbl = ?1 AND key = ?2 AND hash <> 0 AND hash <> ?3";
                 notes.run(WHAT, sql, (at, key, hash))?;
@@ -178,18 +239,18 @@ pub(super) fn add_changed(
     key: &[u8],
     former: i64,
 ) -> Result<(), DbError> {
-    if logged.log == super::Log::OldCells && former != ABSENT {
+    if logged.log == Log::OldCells && former != ABSENT {
         notes.run(WHAT, "INSERT OR IGNORE INTO former VALUES (?1, ?2, ?3)", (at, former, key))?;
     }
     notes.run(WHAT, "INSERT OR IGNORE INTO rows VALUES (?1, ?2, NULL)", (at, key)).map(drop)
 }
 
 /// Returns the keys of the changed rows, and removes all other rows from `notes`. `conn` sees the present rows.
-pub(super) fn settle(
+fn settle(
     notes: &Connection,
     conn: &Connection,
     (at, logged): Numbered<'_>,
-) -> Result<Vec<Vec<db::Datum>>, DbError> {
+) -> Result<Vec<Position>, DbError> {
     let removed = "DELETE FROM former WHERE tbl = ?1 \
                    AND hash IN (SELECT hash FROM removed WHERE tbl = ?1)";
     notes.run(WHAT, removed, [at])?;
@@ -209,7 +270,7 @@ pub(super) fn settle(
         if is_current {
             notes.run(WHAT, "DELETE FROM rows WHERE tbl = ?1 AND key = ?2", (at, &key))?;
         } else {
-            changed.push(decode(&key));
+            changed.push(Position(decode(&key)));
         }
         last = key;
     }

@@ -10,7 +10,6 @@
 //! | any other with a log of images | as in the notes | a 0, both hashes of the [`State`], and its linking cells after their length |
 //! | any other | as in the notes | a 0, and the hash of the [`State`] |
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::sync::atomic::AtomicBool;
@@ -22,6 +21,7 @@ use super::baseline::{check_continues, open_tree};
 use super::cells::key_in_image;
 use super::notes::{ChangedRows, key_of};
 use super::states::State;
+use super::unmatched::{Side, Unmatched};
 use super::{Log, LoggedTable, WHAT};
 use crate::db::{self, DbError};
 use crate::job::error::Result;
@@ -32,10 +32,10 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(super) struct Digests(BufReader<File>);
 
 #[derive(Default)]
-struct Row {
-    rowid: i64,
-    key: Vec<u8>,
-    state: State,
+pub(super) struct Row {
+    pub rowid: i64,
+    pub key: Vec<u8>,
+    pub state: State,
 }
 
 /// Whether one hash of each record is enough for `logged`. That is several times as fast as a query.
@@ -95,40 +95,37 @@ impl Digests {
         changed: &mut ChangedRows<'_>,
     ) -> Result<()> {
         let (is_raw, is_whole) = (is_read_from_records(logged), has_whole_states(logged));
-        let mut add = |Row { rowid, key, state }: Row, is_former: bool| {
-            let key = if is_raw { changed.encode(rowid, &key) } else { key };
-            changed.add(key, is_former.then_some(state))
-        };
         // Both sides have one order, but only `SQLite` knows it. So rows without a match wait, by their hashes.
-        let (mut only_old, mut only_new) = (HashMap::new(), HashMap::new());
+        let unmatched = Unmatched::new()?;
         let mut next = self.read_row(0, is_whole)?;
         scan(present, logged, leave, &mut |new| {
-            let hash = new.state.hash;
             loop {
-                let is_next = next.as_ref().is_some_and(|old| old.state.hash == hash);
-                if !is_next && only_old.remove(&hash).is_some() {
+                let is_next = next.as_ref().is_some_and(|old| old.state.hash == new.state.hash);
+                if !is_next && unmatched.remove(Side::Former, new.state.hash)? {
                     return Ok(());
                 }
-                let Some(old) = next.take() else { return add(new, false) };
-                next = self.read_row(old.rowid, is_whole)?;
-                if is_next {
-                    return Ok(());
+                if let Some(old) = next.take() {
+                    next = self.read_row(old.rowid, is_whole)?;
+                    if is_next {
+                        return Ok(());
+                    }
+                    if !unmatched.add(Side::Former, &old)? {
+                        continue;
+                    }
                 }
-                if only_new.remove(&old.state.hash).is_none() {
-                    only_old.insert(old.state.hash, old);
-                    only_new.insert(hash, new);
-                    return Ok(());
-                }
+                return unmatched.add(Side::Present, &new).map(drop);
             }
         })?;
         while let Some(old) = next {
+            check_continues(leave)?;
             next = self.read_row(old.rowid, is_whole)?;
-            if only_new.remove(&old.state.hash).is_none() {
-                add(old, true)?;
-            }
+            unmatched.add(Side::Former, &old)?;
         }
-        only_old.into_values().try_for_each(|old| add(old, true))?;
-        Ok(only_new.into_values().try_for_each(|new| add(new, false))?)
+        Ok(unmatched.finish(&mut |side, Row { rowid, key, state }| {
+            check_continues(leave)?;
+            let key = if is_raw { changed.encode(rowid, &key) } else { key };
+            changed.add(&key, (side == Side::Former).then_some(state))
+        })?)
     }
 
     /// The row after the one with the `previous` rowid; `None` at the end of a table.

@@ -1,22 +1,18 @@
 //! Finds the writes that no trigger has logged: those through a BLOB handle, and on a connection without triggers.
 //!
+//! A watch has a *baseline*, which is a snapshot of the watched tables. A *step* finds the rows that have changed since, and
+//! takes a new baseline. A *sweep* is a step that reports what the steps have found, and a *check* does that under the
+//! write lock. The work is proportional to the written pages, apart from one scan of each table. Nothing is read unless
+//! another connection commits, or the [`baseline`] has to give up its snapshot.
+//!
 //! # Invariant
-//! The *baseline* is a snapshot of the watched tables. The caller's results reflect each row as it was in the baseline,
-//! or as the caller has *noted* it since, apart from the writes that the triggers' log describes. So any other
-//! difference comes from a write without triggers. [`images`] and [`values`] find those for the two kinds of logs.
+//! A row may get a value and lose it again between two steps. That does no harm, because the caller computes only from
+//! states that the watch knows: it has the watch *observe* each snapshot that it reads, or notes the rows.
 //!
-//! # Operations
-//! 1. [`UnloggedWrites::begin`] takes the baseline. The caller must then confirm its results by other means.
-//! 2. The caller calls [`UnloggedWrites::note`] before it processes some images, and removes them from the log.
-//! 3. [`UnloggedWrites::sweep`] returns the images that the log lacks, and takes a new baseline. It holds no lock.
-//! 4. [`UnloggedWrites::check`] returns the images that the log has missed since that sweep. It runs under the write
-//!    lock.
-//!
-//! The work is proportional to the written pages, apart from one scan of each table. Nothing is read unless another
-//! connection commits, or the [`baseline`] has to give up its snapshot.
-//!
-//! These operations serve a cut-over, which never writes the watched tables. Migrations in place and online indexes use
-//! the same baseline through a [`CellWatch`]; [`cells`] says how.
+//! | type | serves | module |
+//! |---|---|---|
+//! | [`ImageWatch`] | a cut-over, which never writes its sources, and catches up from a log of images | [`images`] |
+//! | [`CellWatch`] | migrations in place, online indexes, the way back of a reversible file, and search indexes | [`cells`] |
 
 mod baseline;
 mod cells;
@@ -25,40 +21,30 @@ mod images;
 mod mapper;
 mod notes;
 mod states;
+mod unmatched;
 mod values;
+mod watch;
 
 use std::cell::Cell;
 use std::fs::File;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
-use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use self::baseline::Baseline;
-pub use self::cells::{CellWatch, Changed};
+pub use self::cells::{CellWatch, Changed, Judge};
 pub use self::digests::write_digests;
-pub use self::images::{MARK_COLUMN, UNREAD};
-use self::notes::Notes;
+pub use self::images::{ImageWatch, MARK_COLUMN, UNREAD};
+pub use self::notes::as_integer;
 use crate::connection::Equipment;
-use crate::db::locks::LockWatch;
 use crate::db::quote::list;
 use crate::db::raw_pages::RawPages;
-use crate::db::{self, Datum, DbError, Position, Sql, Table, threads};
+use crate::db::{self, DbError, Sql, Table};
 use crate::job::Job;
-use crate::job::error::Result;
 use crate::job::plain_leaves::LeafReaders;
+use crate::job::session::OwnCommits;
 
 const WHAT: &str = "look for writes without triggers";
-/// How often the background thread checks whether the baseline must release its snapshot.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long a check waits for the background thread to unlock the baseline. If that takes longer, the thread is reading
-/// the tables.
-const LOOK_TIME: Duration = Duration::from_millis(2);
-/// No connection has this `data_version`.
-const NO_VERSION: i64 = i64::MIN;
 
 /// A watched table. An *image* is a row's position in the table, followed by the `linking` columns.
 pub struct LoggedTable {
@@ -73,8 +59,8 @@ pub struct LoggedTable {
 pub enum Log {
     /// The row has an image in the log table `name`, whose columns are named like those of an image. Its
     /// [`MARK_COLUMN`] is 1 if the write has kept the image, and [`UNREAD`] if it has also kept the `read` columns. Those
-    /// and the `unread` ones are the stored columns outside the image, as SQL.
-    Images { name: String, read: Vec<String>, unread: Vec<String> },
+    /// and the `unread` ones are the stored columns outside the image, as SQL. `id` is a name of the log's rowid.
+    Images { name: String, id: &'static str, read: Vec<String>, unread: Vec<String> },
     /// The log table `name` has an entry with the values of each write, and keeps it. Its columns `images` are the image
     /// before the write and that after it: all NULL where there is no row, and NULL in both for a cell that stays.
     Values { name: String, images: String },
@@ -83,6 +69,9 @@ pub enum Log {
     /// As with `None`, the row must have been noted. The caller must also have removed the results of each former image
     /// of the row, as an index must remove its old entries.
     OldCells,
+    /// There is no log, and the caller judges each change itself: see [`CellWatch::sweep_and_judge`]. If the table
+    /// `is_copied`, the caller can read its rows in the baseline, even after that has given up its snapshot.
+    Judged { is_copied: bool },
 }
 
 impl LoggedTable {
@@ -97,26 +86,6 @@ impl LoggedTable {
     }
 }
 
-/// For each table, the images that its log lacks.
-pub type Missing = Vec<Vec<Vec<Datum>>>;
-
-pub struct UnloggedWrites {
-    shared: Arc<Shared>,
-    notes: Mutex<Notes>,
-    /// The `data_version` of the job's connection before the baseline.
-    data_version: AtomicI64,
-    /// Whether the last sweep has found no missing image.
-    was_complete: AtomicBool,
-    /// Dropping the sender ends the thread.
-    thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
-}
-
-struct Shared {
-    tables: Vec<LoggedTable>,
-    baseline: Mutex<Baseline>,
-    has_ended: AtomicBool,
-}
-
 /// What a watch needs from its job, so that it can begin inside one of the job's transactions.
 pub struct Start {
     helpers: LeafReaders,
@@ -125,24 +94,36 @@ pub struct Start {
     table_bytes: u64,
     /// For a job that only scans until its first sweep: the size that the WAL may reach during a long read.
     scan_wal_bytes: Option<u64>,
-    /// A connection that is opened in advance, because reading a large schema would make that transaction long.
+    /// Connections that are opened in advance, because reading a large schema would make that transaction long. The first
+    /// is for the baseline, and the second only looks at the end of the WAL.
     reader: Cell<Option<Connection>>,
-    /// The arguments of [`Self::since`].
-    earlier: Cell<Option<(File, Option<i64>)>>,
+    marker: Cell<Option<Connection>>,
+    own_commits: Arc<OwnCommits>,
+    /// The number of [`OwnCommits::mark`] when this was made.
+    other_commits: Option<u32>,
+    cancel: Arc<AtomicBool>,
+    /// The digests of [`Self::since`], and that number before them.
+    earlier: Cell<Option<(File, Option<u32>)>>,
 }
 
 impl Start {
     /// Prepares a watch. `table_bytes` is the approximate size of the watched tables, or 0 if that is unknown.
     pub fn new(job: &Job<'_>, equipment: &Equipment, table_bytes: u64) -> Result<Self, DbError> {
-        let wal_bytes_max = job.pace.tuning().wal_bytes_max;
-        let reader = Cell::new(Some(baseline::open_reader(&job.db, equipment)?));
+        let (marker, own_commits) = (open_marker(&job.db)?, Arc::clone(&job.session.own_commits));
         Ok(Self {
             helpers: LeafReaders::of(job, mapper::THREADS_MAX),
             equipment: equipment.clone(),
-            wal_bytes_max,
+            wal_bytes_max: job.pace.tuning().wal_bytes_max,
             table_bytes,
             scan_wal_bytes: None,
-            reader,
+            reader: Cell::new(Some(baseline::open_reader(&job.db, equipment)?)),
+            other_commits: is_possible(job.conn())?
+                .then(|| own_commits.mark(&marker))
+                .flatten()
+                .map(|(_, others)| others),
+            marker: Cell::new(Some(marker)),
+            own_commits,
+            cancel: Arc::clone(&job.options.cancel),
             earlier: Cell::new(None),
         })
     }
@@ -155,119 +136,21 @@ impl Start {
     }
 
     /// Makes the baseline an earlier moment, for which [`write_digests`] has written the `digests` of the same tables.
-    /// `data_version` is that of the job's connection before that moment, or `None` if it was in another run.
+    /// They `are_new` if that moment has followed [`Self::new`].
     #[must_use]
-    pub fn since(self, digests: File, data_version: Option<i64>) -> Self {
-        Self { earlier: Cell::new(Some((digests, data_version))), ..self }
+    pub fn since(self, digests: File, are_new: bool) -> Self {
+        let earlier = Cell::new(Some((digests, self.other_commits.filter(|_| are_new))));
+        Self { earlier, ..self }
     }
 }
 
-impl UnloggedWrites {
-    /// Whether the database has a WAL, and this build can read pages.
-    pub fn is_possible(conn: &Connection) -> Result<bool, DbError> {
-        Ok(conn.setting::<String>("journal_mode")? == "wal" && RawPages::are_available())
-    }
-
-    /// Takes the baseline of `tables`; `conn` is the job's connection. Returns `None` unless a watch
-    /// [is possible](Self::is_possible).
-    pub fn begin(
-        conn: &Connection,
-        start: &Start,
-        tables: Vec<LoggedTable>,
-    ) -> Result<Option<Self>> {
-        if tables.is_empty() || !Self::is_possible(conn)? {
-            return Ok(None);
-        }
-        let (digests, data_version) = match start.earlier.take() {
-            Some((digests, data_version)) => (Some(digests), data_version.unwrap_or(NO_VERSION)),
-            None => (None, conn.setting("data_version")?),
-        };
-        let data_version = AtomicI64::new(data_version);
-        let baseline = Mutex::new(Baseline::take(conn, start, &tables, digests)?);
-        let shared = Arc::new(Shared { tables, baseline, has_ended: AtomicBool::new(false) });
-        let (notes, (end, ended)) = (Mutex::new(Notes::new()?), mpsc::channel());
-        let (own, db) = (Arc::clone(&shared), start.helpers.readers.db().to_owned());
-        // A job that has yet to write the tables soon gives up its first snapshot, and the maps with it.
-        let mut needs_maps = start.scan_wal_bytes.is_some()
-            || own.tables.iter().all(|table| table.log_name().is_some());
-        let thread = threads::detached(move || {
-            let locks = LockWatch::new(&db);
-            loop {
-                if needs_maps && locks.neighbour().is_some() {
-                    needs_maps = false;
-                    own.baseline.lock().read_maps_early(&own.tables, &own.has_ended);
-                }
-                if ended.recv_timeout(LOOK_EVERY) != Err(mpsc::RecvTimeoutError::Timeout) {
-                    break;
-                }
-                own.baseline.lock().release_if_due(&own.tables, &locks, &own.has_ended);
-            }
-        })?;
-        let (was_complete, thread) = (AtomicBool::new(true), Some((end, thread)));
-        Ok(Some(Self { shared, notes, data_version, was_complete, thread }))
-    }
-
-    pub fn tables(&self) -> &[LoggedTable] {
-        &self.shared.tables
-    }
-
-    /// Whether no other connection has committed since the baseline. `conn` is the job's connection.
-    pub fn is_quiet(&self, conn: &Connection) -> Result<bool, DbError> {
-        Ok(conn.setting::<i64>("data_version")? == self.data_version.load(Relaxed))
-    }
-
-    fn was_complete(&self) -> bool {
-        self.was_complete.load(Relaxed)
-    }
-
-    /// Notes the present state of some rows of table number `at`. The query `images` returns their images, each
-    /// with its mark, or only their keys if the table has no log.
-    pub fn note(&self, conn: &Connection, at: usize, images: &str) -> Result<(), DbError> {
-        let (notes, logged) = (self.notes.lock(), &self.shared.tables[at]);
-        if logged.log_name().is_some() {
-            return notes.note(conn, (at, logged), images);
-        }
-        let keys = conn.all(WHAT, images, [], |row| db::cells(row).map(Position))?;
-        cells::note(&notes, conn, (at, logged), keys)
-    }
-
-    /// Returns the images that the logs lack, and takes a new baseline. Returns `None` if the unlogged writes cannot be
-    /// identified or replayed; the caller must then confirm its results again. `data_version` is that of the job's
-    /// connection before the call. The sweep fails soon after `leave` is set.
-    pub fn sweep(&self, data_version: i64, leave: &AtomicBool) -> Result<Option<Missing>> {
-        let (mut baseline, notes) = (self.shared.baseline.lock(), self.notes.lock());
-        let missing = baseline.advance(&self.shared.tables, &notes, leave)?;
-        let logged =
-            self.shared.tables.iter().enumerate().filter(|(_, table)| table.log_name().is_some());
-        logged.map(|(number, _)| number).try_for_each(|number| notes.clear(number))?;
-        let is_complete = missing.as_ref().is_some_and(|tables| tables.iter().all(Vec::is_empty));
-        self.was_complete.store(is_complete, Relaxed);
-        self.data_version.store(data_version, Relaxed);
-        Ok(missing)
-    }
-
-    /// Returns the images that the logs have missed since the last sweep, or `None` if another sweep must come first.
-    /// `conn` is the job's connection, which holds the write lock and has not written the tables.
-    pub fn check(&self, conn: &Connection) -> Result<Option<Missing>> {
-        if self.is_quiet(conn)? {
-            return Ok(Some(Missing::new()));
-        }
-        self.compare_under_lock(conn)
-    }
-
-    fn compare_under_lock(&self, conn: &Connection) -> Result<Option<Missing>> {
-        let Some(baseline) = self.shared.baseline.try_lock_for(LOOK_TIME) else { return Ok(None) };
-        baseline.compare_under_lock(conn, &self.shared.tables, &self.notes.lock())
-    }
+/// Whether a watch is possible: the database has a WAL, and this build can read pages.
+pub fn is_possible(conn: &Connection) -> Result<bool, DbError> {
+    Ok(conn.setting::<String>("journal_mode")? == "wal" && RawPages::are_available())
 }
 
-impl Drop for UnloggedWrites {
-    fn drop(&mut self) {
-        self.shared.has_ended.store(true, Relaxed);
-        if let Some((end, thread)) = self.thread.take() {
-            drop(end);
-            // Nothing depends on the thread's work any more.
-            let _ = thread.join();
-        }
-    }
+/// A connection that has opened the WAL, but need not have read the schema.
+fn open_marker(db: &std::path::Path) -> Result<Connection, DbError> {
+    let conn = db::crdt::reader(db)?;
+    conn.setting::<i64>("schema_version").map(|_| conn)
 }

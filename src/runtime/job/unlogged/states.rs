@@ -19,6 +19,14 @@ pub(super) struct State {
     pub linking: Vec<u8>,
 }
 
+impl State {
+    /// Reads the three fields from column `first` of `row` on. Returns `None` if they are NULL.
+    pub fn read(row: &Row<'_>, first: usize) -> rusqlite::Result<Option<Self>> {
+        let Some(hash) = row.get(first)? else { return Ok(None) };
+        Ok(Some(Self { hash, read_hash: row.get(first + 1)?, linking: row.get(first + 2)? }))
+    }
+}
+
 impl LoggedTable {
     /// The columns from which [`Self::state`] is computed, as SQL.
     pub(super) fn state_sql(&self) -> String {
@@ -47,7 +55,7 @@ impl LoggedTable {
             Log::Values { .. } => {
                 return Ok(State { hash: self.add_up_image(row, 0)?, ..State::default() });
             }
-            Log::None | Log::OldCells => {
+            Log::None | Log::OldCells | Log::Judged { .. } => {
                 return Ok(State { hash: hash_image(row)?, ..State::default() });
             }
         };

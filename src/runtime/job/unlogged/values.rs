@@ -6,36 +6,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::Wrapping;
 
-use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
+use super::WHAT;
 use super::cells::key_in_image;
-use super::notes::{Formers, decode};
+use super::notes::ChangedRows;
 use super::states::State;
-use super::{Log, LoggedTable, WHAT};
-use crate::db::{self, Datum, DbError, Sql};
+use crate::db::{self, DbError};
 
-/// The rowid of the last entry in the log of `logged`; 0 if it has none, or another kind of log.
-pub(super) fn read_end(conn: &Connection, logged: &LoggedTable) -> Result<i64, DbError> {
-    let Log::Values { name, .. } = &logged.log else { return Ok(0) };
-    conn.value(WHAT, &format!("SELECT coalesce(max(rowid), 0) FROM main.{name}"), [])
-}
-
-/// The keys of the rows whose changes differ from the `entries` after the rowid `end`. `conn` sees the present rows.
-pub(super) fn find_unexplained(
-    conn: &Connection,
-    logged: &LoggedTable,
-    (entries, end): (&str, i64),
-    formers: &Formers,
-) -> Result<Vec<Vec<Datum>>, DbError> {
-    let hash = |state: Option<&State>| Wrapping(state.map_or(0, |state| state.hash));
+/// Finds the rows whose changes differ from those that the query `entries` returns after the end of the log.
+pub(super) fn find_unexplained(changed: &ChangedRows<'_>, entries: &str) -> Result<(), DbError> {
+    let (conn, logged) = (changed.conn, changed.table.1);
+    let hash = |state: Option<State>| Wrapping(state.map_or(0, |state| state.hash));
     let mut rests = BTreeMap::new();
-    for (key, former) in formers {
-        let present = logged.read_state(conn, key)?;
-        rests.insert(key.clone(), hash(present.as_ref()) - hash(former.as_ref()));
-    }
+    changed.visit(&mut |key, [former, present]| {
+        rests.insert(key.to_vec(), hash(present) - hash(former));
+        Ok(())
+    })?;
     let mut moved = BTreeSet::new();
-    db::each_row(conn, (WHAT, entries), [end], &mut |row| {
+    db::each_row(conn, (WHAT, entries), [changed.log_end()], &mut |row| {
         let mut keys = Vec::new();
         for (first, sign) in [(0, 1), (logged.image_width(), -1)] {
             if row.get_ref(first)? != ValueRef::Null {
@@ -54,5 +43,5 @@ pub(super) fn find_unexplained(
     if moved.iter().map(|key| rests[key]).sum::<Wrapping<i64>>().0 == 0 {
         rests.retain(|key, _| !moved.contains(key));
     }
-    Ok(rests.iter().filter(|(_, rest)| rest.0 != 0).map(|(key, _)| decode(key)).collect())
+    rests.iter().filter(|(_, rest)| rest.0 != 0).try_for_each(|(key, _)| changed.add_found(key))
 }

@@ -101,7 +101,7 @@ impl Restart<'_> {
 
     /// This round cannot be overtaken. It holds the write lock for two small syncs.
     fn restart_under_lock(&self) -> Result<Readiness, DbError> {
-        waiting_for_readers(LOCKED_READ, || checkpoint(self.conn, "RESTART"))
+        waiting_for_readers(self.readers, LOCKED_READ, || checkpoint(self.conn, "RESTART"))
             .map(Readiness::after_lock)
     }
 
@@ -133,7 +133,7 @@ impl Restart<'_> {
             _ if self.insists => TRUNCATION_READ,
             _ => LOCKED_READ,
         };
-        waiting_for_readers(patience, || checkpoint(self.conn, "TRUNCATE"))
+        waiting_for_readers(self.readers, patience, || checkpoint(self.conn, "TRUNCATE"))
             .map(Readiness::after_lock)
     }
 

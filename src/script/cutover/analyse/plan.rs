@@ -75,7 +75,7 @@ impl CopyPlan {
 
     /// Whether it is an existing search index that the file changes through triggers.
     pub fn is_refilled(&self) -> bool {
-        matches!(&self.layout, CopyLayout::Search(search) if search.is_refilled)
+        matches!(&self.layout, CopyLayout::Search(search) if search.mirror.is_some())
     }
 
     /// Whether it takes the values of `STORED` columns from its slices, instead of computing them.
@@ -453,7 +453,7 @@ impl Plan {
             format!("{} {:?}{}", one.reader, one.key, if one.is_ranked { " in order" } else { "" })
         });
         let options = self.copies.iter().filter_map(|copy| match &copy.layout {
-            CopyLayout::Search(search) if search.is_refilled => {
+            CopyLayout::Search(search) if search.mirror.is_some() => {
                 Some(search.copy("") + &search.configure(""))
             }
             CopyLayout::Search(search) if !search.options.is_empty() => Some(search.configure("")),

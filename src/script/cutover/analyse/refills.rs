@@ -60,7 +60,7 @@ impl Plan {
             let former = source.iter().flat_map(|at| &self.sources[*at].columns);
             shape.iter().flat_map(|shape| &shape.columns).chain(former).all(|one| !one.is_generated)
         };
-        search.is_refilled
+        search.mirror.is_some()
             && rows.inserted.is_empty()
             && rows.writes.difference(&rows.refilled).count() == 1
             && rows.writes.iter().all(has_no_generated)

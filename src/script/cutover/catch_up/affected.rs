@@ -98,7 +98,7 @@ impl<'t> Affected<'t> {
             utf16::check_keys(slices.file(), conn, log, utf16::Keys::Logged)?;
             images.extend(log.first_images(conn, images_max)?);
         }
-        images.iter().try_for_each(|one| tables.unlogged.note(conn, *one))?;
+        images.iter().for_each(|one| tables.unlogged.take(*one));
         let are_spared = cutoffs::spare_written_rows(conn, slices, &images)?;
         let mut with_cells = TiVec::new();
         // A search leaves a temporary table until its snapshot ends. Any other connection may forbid or commit that.
@@ -135,7 +135,8 @@ impl<'t> Affected<'t> {
     }
 }
 
-/// Removes at most `limit` images that a round has dealt with. Returns whether any of those is left.
+/// Removes at most `limit` images that a round has dealt with. Returns whether any of those is left. The
+/// transaction must have checked for writes without triggers.
 pub(crate) fn remove_images(
     tables: &CutoverTables<'_>,
     conn: &Connection,
@@ -149,5 +150,9 @@ pub(crate) fn remove_images(
     tables.candidates.follow(conn, log.number, &keys)?;
     tables.row_counts.follow(conn, log.number, &keys)?;
     // Once the log is empty, its numbers begin again.
-    Ok(log.first_images(conn, 1)?.is_some_and(|first| first.last <= last))
+    let first = log.first_images(conn, 1)?;
+    if first.is_none() {
+        tables.unlogged.restart_log(log);
+    }
+    Ok(first.is_some_and(|first| first.last <= last))
 }

@@ -49,6 +49,11 @@ impl Bounds {
         Self { images: (2 * backlog).min(WIDE_IMAGES_MAX), time: LAST_TIME.max(max_lock / 2) }
     }
 
+    /// A limit that begins now.
+    pub fn start_limit(self) -> SliceLimit {
+        SliceLimit::within(self.time, Arc::new(SystemClock::new()))
+    }
+
     /// The most values of one copy.
     fn values(self, copy: &CopyPlan) -> usize {
         let slices = if assigned_ids::occur_in(copy) { 1 } else { self.images / LAST_IMAGES };
@@ -69,8 +74,7 @@ pub(super) fn run(
     bounds: Bounds,
     unlogged: Found,
 ) -> Result<bool> {
-    let (tables, limit) =
-        (writer.tables, SliceLimit::within(bounds.time, Arc::new(SystemClock::new())));
+    let (tables, limit) = (writer.tables, bounds.start_limit());
     let round = LastRound { conn, slices, tables, writer, bounds };
     let is_complete = match round.take_writes(ids, unlogged, &limit) {
         Err(error) if limit.has_caused(&error) => false,

@@ -37,12 +37,11 @@ use super::state::State;
 use super::switch::substitute::Substitute;
 use super::tables::CutoverTables;
 use super::tables::rows::RowBuffer;
-use super::tables::unlogged::Found;
+use super::tables::unlogged::{BATCH_IMAGES, Found};
 use super::tables::write_log::{Dirty, Images};
 use super::tables::writer::{CopyWriter, Purpose};
 use super::{copy, pace};
 use crate::cutover::setback::Setback;
-use crate::db::Doing;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
@@ -50,7 +49,6 @@ use crate::job::pace::Backlog;
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::{CopyId, StepId};
 use crate::runner::Runner;
-use crate::runner::unlogged::Start;
 
 /// A round takes so many times more images if each affects only one partition. A row that was
 /// written often is then stored once, and more rows share a page.
@@ -58,6 +56,9 @@ const LONG_ROUND: u64 = 8;
 
 /// If a slice loads so many rows for each of its values, the next one would probably load the same groups again.
 const SHARED_ROWS_PER_VALUE: u64 = 8;
+
+/// How often in a row the watch for writes without triggers may keep a round from removing its images.
+const REFUSALS_MAX: u32 = 3;
 
 /// What one round has done.
 #[derive(Default)]
@@ -132,6 +133,7 @@ impl<'c> CatchUp<'c> {
     /// Takes the oldest writes of each log into the copies.
     fn round(&mut self, runner: &mut Runner<'_, '_>) -> Result<Round> {
         let (tables, slices) = (self.tables, self.slices);
+        tables.unlogged.sweep(runner.job)?;
         self.ids.begin_round(runner)?;
         let backlog = tables.backlog(runner.job.conn())?;
         if backlog == 0 && self.ids.spent.find_new(runner.job.conn())?.is_empty() {
@@ -198,7 +200,7 @@ impl<'c> CatchUp<'c> {
     fn copy_cells(&self, runner: &mut Runner<'_, '_>, at: CopyId, keys: &RowBuffer) -> Result<()> {
         let mut keys = keys.iter().peekable();
         while keys.peek().is_some() {
-            let snapshot = runner.job.conn().unchecked_transaction().doing("begin a snapshot")?;
+            let snapshot = self.slices.begin_snapshot(runner.job.conn())?;
             let changes = copied_cells::changes(
                 &snapshot,
                 self.slices.plan,
@@ -227,16 +229,22 @@ impl<'c> CatchUp<'c> {
         }
     }
 
-    /// Removes the images that a round has dealt with, at the job's pace.
+    /// Removes the images that a round has dealt with, at the job's pace. If the watch for writes without triggers cannot follow
+    /// the application under the lock, it leaves some to the next round.
     fn remove(&self, job: &mut Job<'_>, images: Images<'_>) -> Result<()> {
         let is_probed = self.tables.unique.are_on(&images.log.source.table.name)
             || !self.slices.plan.shortened_steps().is_empty();
         let step = if is_probed { 64 } else { 1024 };
-        let mut has_more = true;
-        while has_more {
-            let time = job.pace.budget().time * 3 / 4;
+        let (mut has_more, mut refusals) = (true, 0);
+        while has_more && refusals < REFUSALS_MAX {
+            let (time, mut found) = (job.pace.budget().time * 3 / 4, Found::Nothing);
             has_more = job.commit(None, |conn| {
                 let began = Instant::now();
+                // The removal reads the rows of its images.
+                found = self.tables.unlogged.check(conn, BATCH_IMAGES)?;
+                if found == Found::Undecided {
+                    return Ok(true);
+                }
                 while remove_images(self.tables, conn, images, step)? {
                     if began.elapsed() > time {
                         return Ok(true);
@@ -244,6 +252,10 @@ impl<'c> CatchUp<'c> {
                 }
                 Ok(false)
             })?;
+            refusals = if found == Found::Undecided { refusals + 1 } else { 0 };
+            if found != Found::Nothing && has_more {
+                self.tables.unlogged.sweep(job)?;
+            }
         }
         Ok(())
     }
@@ -263,6 +275,11 @@ impl<'c> CatchUp<'c> {
             || self.tables.backlog(conn)? > self.last_bounds.images
             || !self.slices.awaited.as_ref().map_or(Ok(true), |rows| rows.admits(conn))?
             || !self.checker.passes_last_writes(conn, &self.tables.logs, self.last_bounds.images)?
+            || !self.tables.unlogged.check_indexes(
+                conn,
+                self.slices,
+                &self.last_bounds.start_limit(),
+            )?
         {
             return Ok(false);
         }
@@ -276,9 +293,8 @@ impl<'c> CatchUp<'c> {
     }
 
     /// Begins to look for writes that no trigger logs, unless that has begun.
-    pub fn watch_unlogged_writes(&self, job: &Job<'_>) -> Result<()> {
-        let start = Start::new(job, self.slices.equipment, 0)?;
-        self.tables.unlogged.begin(job.conn(), &start, &self.tables.logs)
+    pub fn watch_unlogged_writes(&self, job: &mut Job<'_>) -> Result<()> {
+        self.tables.watch_unlogged_writes(job, self.slices)
     }
 
     /// Computes the partitions of a copy that have `values` again, or else all of its rows.

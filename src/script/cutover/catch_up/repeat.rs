@@ -65,6 +65,7 @@ pub(crate) fn converge(
         // The switch is shortest once further rounds gain nothing.
         let mut left = catch_up.tables.backlog(runner.job.conn())?;
         if left <= NEARLY_THERE || left <= catch_up.last_bounds.images && left * 2 > round.backlog {
+            catch_up.tables.unlogged.sweep_indexes(runner.job, catch_up.slices)?;
             catch_up.tables.unlogged.sweep(runner.job)?;
             runner.await_rows()?;
             if attempt(runner, catch_up)? {

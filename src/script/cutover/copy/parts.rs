@@ -56,7 +56,7 @@ pub(super) fn prepare<'p>(
         slices.readers.read_long(|live| Ok(Proof::prepare(live, file, candidate, watch).ok()))
     })?;
     let Some(mut proof) = prepared else { return Ok(None) };
-    job.begin_snapshots(&mut || proof.begin_snapshot())?;
+    job.begin_snapshots(&mut |_| Ok(proof.begin_snapshot()?))?;
     let rewrites = keep_hidden_rowids(slices.plan);
     run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| Ok(proof.into_maker(&rewrites).ok()))
 }

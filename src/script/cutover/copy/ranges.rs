@@ -172,6 +172,7 @@ pub(super) fn copy_ranges(
         })
     })?;
     let failure = stored?;
+    writer.tables.unlogged.store_found(runner.job)?;
     if state::of(runner).copies[at].has_pages {
         let rows = state::of(runner).copies[at].rows_done;
         placed::check(runner.job, &copy_table.name, rows)?;
@@ -259,6 +260,7 @@ fn store_ranges(
                 pace::await_next(runner.job, results)?;
                 idle += asked.elapsed();
                 let Some(computed) = results.next().transpose()? else { return Ok(None) };
+                writer.tables.unlogged.store_found(runner.job)?;
                 waiting.extend(computed);
             }
             Some(Computed::Records(_)) => {
@@ -275,6 +277,7 @@ fn store_ranges(
                     let piece = pace::read_long(runner.job, |limit| {
                         rest.next_piece(slices, copy_table, limit)
                     })?;
+                    writer.tables.unlogged.store_found(runner.job)?;
                     waiting.computed.push_front(Computed::Rows(Box::new(piece)));
                 }
             }
@@ -288,6 +291,7 @@ fn store_ranges(
                 runner.job.turn_without_gap()?;
                 let room = runner.job.pace.placing_room();
                 let batches = take_batches(first, room, waiting, results)?;
+                writer.tables.unlogged.store_found(runner.job)?;
                 place(runner, writer, at, &batches)?;
             }
         }

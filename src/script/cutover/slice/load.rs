@@ -83,6 +83,7 @@ fn open_loaded(
     };
     let _ = db::absent::has_compared();
     if input.part().is_some() {
+        slices.readers.prepare_to_observe()?;
         slices.readers.read(|_| load(slices, &mut slice, input, loading))?;
     } else {
         load(slices, &mut slice, input, loading)?;
@@ -154,6 +155,7 @@ fn load(
         "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
     )
     .doing(WHAT)?;
+    slices.readers.observe(conn, "live")?;
     load_rows(slices, conn, input, loading).map_err(|error| {
         if error.is_refusal() && loading == Loading::Direct {
             error.into()

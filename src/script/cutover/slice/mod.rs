@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use rusqlite::Connection;
+use rusqlite::{Connection, Transaction};
 use typed_index_collections::TiVec;
 
 use self::failure::{OnFailure, RowFailure, name_statement, name_unskippable};
@@ -246,10 +246,26 @@ impl<'w> SliceRunner<'w> {
         self.readers.read_long(|conn| {
             self.equipment.equip(conn)?;
             self.limit(conn, limit)?;
-            let done = work(&*conn.unchecked_transaction().doing("begin a snapshot")?)?;
+            let done = work(&*self.begin_snapshot(conn)?)?;
             db::interrupt::never(conn)?;
             Ok(done)
         })
+    }
+
+    /// The same for a short piece of work, which the writer may wait for.
+    pub fn read_briefly<T>(&self, work: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
+        self.readers.prepare_to_observe()?;
+        self.readers.read(|conn| {
+            self.equipment.equip(conn)?;
+            work(&*self.begin_snapshot(conn)?)
+        })
+    }
+
+    /// Begins a snapshot of the application's database. Whatever a copy or a check depends on must be read in such a snapshot,
+    /// because the watch for writes without triggers then knows those rows.
+    pub fn begin_snapshot<'c>(&self, conn: &'c Connection) -> Result<Transaction<'c>> {
+        let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+        self.readers.observe(conn, "main").map(|()| snapshot)
     }
 
     /// A private database. It moves to a file once it outgrows its cache.

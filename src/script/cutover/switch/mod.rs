@@ -191,7 +191,6 @@ fn try_rehearsal(
         if !catch_up.last_round(conn)? {
             return Ok(None);
         }
-        tables.unlogged.structures.remember(conn)?;
         conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
         options.sql.engine.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);

@@ -32,19 +32,18 @@ pub(super) fn load_or_store(
     let is_complete = format!(
         "SELECT 1 FROM (SELECT piece FROM {name} ORDER BY rowid DESC LIMIT 1) WHERE piece = x''"
     );
-    let (file, data_version) =
-        if db::has_table(job.conn(), name)? && job.conn().has(WHAT, &is_complete, [])? {
-            let load = |conn: &Connection| Ok(load(conn, name)?);
-            (pace::read_long(job, |limit| slices.read_within(limit, load))?, None)
-        } else {
-            let data_version = job.session.data_version()?;
-            let file = pace::read_long(job, |limit| {
-                slices.read_within(limit, |conn| write_digests(conn, sources, &limit.leave))
-            })?;
-            store(job, name, &file)?;
-            (file, Some(data_version))
-        };
-    Ok(Start::new(job, slices.equipment, 0)?.since(file, data_version))
+    let start = Start::new(job, slices.equipment, 0)?;
+    if db::has_table(job.conn(), name)? && job.conn().has(WHAT, &is_complete, [])? {
+        let load = |conn: &Connection| Ok(load(conn, name)?);
+        return Ok(
+            start.since(pace::read_long(job, |limit| slices.read_within(limit, load))?, false)
+        );
+    }
+    let file = pace::read_long(job, |limit| {
+        slices.read_within(limit, |conn| write_digests(conn, sources, &limit.leave))
+    })?;
+    store(job, name, &file)?;
+    Ok(start.since(file, true))
 }
 
 fn failed(error: std::io::Error) -> DbError {

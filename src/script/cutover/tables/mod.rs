@@ -23,9 +23,10 @@ use self::block_index::BlockIndexes;
 use self::copy_table::{CopyTable, CopyTables};
 use self::skipped::SkippedRows;
 use self::unique::{Suspects, UniqueIndex, UniqueIndexes};
-use self::unlogged::Unlogged;
+use self::unlogged::{Starts, Unlogged};
 use self::write_log::{NoVeto, SourceLog};
 use super::analyse::plan::{CopyPlan, Plan};
+use super::slice::SliceRunner;
 use super::special::assigned_ids::KeptIds;
 use super::special::few_changes::Candidates;
 use super::special::inherited_indexes::InheritedIndexes;
@@ -33,9 +34,11 @@ use super::special::kept_records;
 use super::special::row_counts::RowCounts;
 use super::state::State;
 use crate::db::{self, DbError, Doing};
+use crate::job::Job;
 use crate::job::btree::NewIndex;
 use crate::job::error::Result;
 use crate::lineage::index_types::CopyId;
+use crate::runner::unlogged::Start;
 use crate::statement::ledger::Ledger;
 
 /// The names and definitions of those objects, which follow from the plan.
@@ -126,7 +129,7 @@ impl<'p> CutoverTables<'p> {
             no_veto: copies.iter().map(|_| NoVeto::default()).collect(),
             prefix,
             copies,
-            unlogged: Unlogged::new(plan, &logs),
+            unlogged: Unlogged::default(),
             logs,
             kept_ids,
             prebuilt,
@@ -169,6 +172,15 @@ impl<'p> CutoverTables<'p> {
             }
         }
         Ok(!db::witness::was_renumbered(conn, &witness)?)
+    }
+
+    /// Begins to look for writes that no trigger logs, unless that has begun.
+    pub fn watch_unlogged_writes(&self, job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<()> {
+        if !self.unlogged.has_begun() {
+            let starts = Starts::new(slices.plan, &|| Start::new(job, slices.equipment, 0))?;
+            self.unlogged.begin(job.conn(), &starts, slices.plan, &self.logs)?;
+        }
+        self.unlogged.end_early(job)
     }
 
     /// How many images the logs have.

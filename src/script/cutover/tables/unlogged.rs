@@ -5,14 +5,11 @@
 //! any such writes from before the watch, unless a copy has values that a second computation would not repeat. The sources
 //! of such a copy have a further, *early* watch, which lasts from before the copy until the other watch has begun.
 //!
-//! Terms in this file:
-//!
-//! - The *watch* finds such writes by comparing the pages that the WAL names. A *sweep* does that without the write
-//!   lock.
-//! - A *search index* is a full-text table that the file fills again. Its *inner table* is an ordinary table in which
-//!   FTS5 keeps one row for each entry.
+//! The watch compares the pages that the WAL names. It does that for each snapshot from which the cut-over computes, so it
+//! also knows a value that a row has had only for a while. A *sweep* brings it up to date without the write lock, and a
+//! *check* under the lock. The search indexes that the file fills again have an [`IndexWatch`] of their own.
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rusqlite::{Connection, params_from_iter};
 
 use super::first_digests;
@@ -21,28 +18,45 @@ use crate::cutover::analyse::plan::Plan;
 use crate::cutover::pace;
 use crate::cutover::setback::Setback;
 use crate::cutover::slice::SliceRunner;
-use crate::cutover::special::search_index::{Structures, WatchedIndex};
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::special::search_index::IndexWatch;
 use crate::db::{Datum, DbError, Sql, keys};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::runner::unlogged::{LoggedTable, MARK_COLUMN, Missing, Start, UnloggedWrites};
+use crate::runner::unlogged::{self, ImageWatch, MARK_COLUMN, Start};
 
-/// The number of row images that one transaction adds to a log.
-const BATCH_IMAGES: usize = 1024;
+/// The number of row images that one transaction adds to the logs.
+pub(crate) const BATCH_IMAGES: u64 = 1024;
 
-/// A cut-over's watch for writes without triggers. Until [`Self::begin`] is called, the other methods do nothing.
+/// A cut-over's watches for writes without triggers. Until one has begun, the other methods do nothing.
+#[derive(Default)]
 pub(crate) struct Unlogged {
-    watch: RwLock<Option<Watch>>,
-    early: RwLock<Option<UnloggedWrites>>,
-    indexes: Vec<WatchedIndex>,
-    pub structures: Structures,
+    watches: RwLock<Watches>,
+    /// The early watch from the beginning of the other one until [`Self::end_early`].
+    replaced: Mutex<Option<ImageWatch>>,
 }
 
-struct Watch {
-    writes: UnloggedWrites,
-    /// For each inner table of a search index: its position in the list of watched tables, and the position of its
-    /// search index in `Unlogged::indexes`.
-    inner_tables: Vec<(usize, usize)>,
+#[derive(Default)]
+struct Watches {
+    /// The early watch, unless the other one `has_begun`.
+    sources: Option<ImageWatch>,
+    indexes: Option<IndexWatch>,
+    has_begun: bool,
+}
+
+/// What [`Unlogged::begin`] needs from the job.
+pub(crate) struct Starts {
+    sources: Start,
+    indexes: Option<Start>,
+}
+
+impl Starts {
+    pub fn new(plan: &Plan, start: &dyn Fn() -> Result<Start, DbError>) -> Result<Self, DbError> {
+        Ok(Self {
+            sources: start()?,
+            indexes: IndexWatch::is_needed(plan).then(start).transpose()?,
+        })
+    }
 }
 
 /// What a check under the write lock has found.
@@ -56,11 +70,6 @@ pub(crate) enum Found {
 }
 
 impl Unlogged {
-    pub fn new(plan: &Plan, logs: &[SourceLog<'_>]) -> Self {
-        let (indexes, structures) = (WatchedIndex::all(plan, logs), Structures::new(plan, logs));
-        Self { watch: RwLock::default(), early: RwLock::default(), indexes, structures }
-    }
-
     /// Begins the early watch if a copy needs it, and returns whether it has. `prefix` begins the names of the cut-over's
     /// tables.
     pub fn begin_early(
@@ -74,147 +83,150 @@ impl Unlogged {
         let nodes = varying.flat_map(|copy| &copy.flow.nodes);
         let logs = logs.iter().filter(|log| nodes.clone().any(|node| node.source == log.number));
         let sources: Vec<_> = logs.map(SourceLog::logged).collect();
-        if sources.is_empty() || !UnloggedWrites::is_possible(job.conn())? {
+        if sources.is_empty() || !unlogged::is_possible(job.conn())? {
             return Ok(false);
         }
         let start =
             first_digests::load_or_store(job, slices, &format!("{prefix}digests"), &sources)?;
-        *self.early.write() = UnloggedWrites::begin(job.conn(), &start, sources)?;
-        Ok(true)
+        self.watches.write().sources = ImageWatch::begin(job.conn(), &start, sources)?;
+        self.sweep(job).map(|()| true)
     }
 
-    /// Begins to watch the source tables of `logs` and the refilled search indexes, unless the watch has already begun.
-    /// `conn` is the job's connection.
-    pub fn begin(&self, conn: &Connection, start: &Start, logs: &[SourceLog<'_>]) -> Result<()> {
-        let mut watch = self.watch.write();
-        if watch.is_some() {
+    pub fn has_begun(&self) -> bool {
+        self.watches.read().has_begun
+    }
+
+    /// Begins to watch the source tables of `logs` and the refilled search indexes, unless that has begun. `conn` is the
+    /// job's connection. [`Self::end_early`] should follow.
+    pub fn begin(
+        &self,
+        conn: &Connection,
+        starts: &Starts,
+        plan: &Plan,
+        logs: &[SourceLog<'_>],
+    ) -> Result<()> {
+        let mut watches = self.watches.write();
+        if watches.has_begun {
             return Ok(());
         }
-        let mut tables: Vec<_> = logs.iter().map(SourceLog::logged).collect();
-        let mut inner_tables = Vec::new();
-        for (number, index) in self.indexes.iter().enumerate() {
-            if let Some(inner) = index.read_inner_table(conn)? {
-                inner_tables.push((tables.len(), number));
-                tables.push(inner);
-            }
-        }
-        *watch = UnloggedWrites::begin(conn, start, tables)?
-            .map(|writes| Watch { writes, inner_tables });
+        let sources =
+            ImageWatch::begin(conn, &starts.sources, logs.iter().map(SourceLog::logged).collect())?;
+        let indexes = starts.indexes.as_ref().map(|start| IndexWatch::begin(conn, start, plan));
+        let begun = Watches { sources, indexes: indexes.transpose()?.flatten(), has_begun: true };
+        *self.replaced.lock() = std::mem::replace(&mut *watches, begun).sources;
         Ok(())
     }
 
-    pub fn end(&self) {
-        self.watch.write().take();
-        self.early.write().take();
+    /// Ends the early watch with a last sweep, if the other one has replaced it.
+    pub fn end_early(&self, job: &mut Job<'_>) -> Result<()> {
+        let early = self.replaced.lock().take();
+        early.map_or(Ok(()), |early| sweep_into_logs(job, &early))
     }
 
-    /// Tells the watch that the logs have these row `images` and the copies are about to catch up with them, so that it
-    /// does not report those rows as missing from the logs.
-    pub fn note(&self, conn: &Connection, images: Images<'_>) -> Result<(), DbError> {
-        self.early.read().iter().try_for_each(|early| note_images(early, conn, images))?;
-        let Some(Watch { writes, inner_tables }) = &*self.watch.read() else { return Ok(()) };
-        self.structures.remember(conn)?;
-        for (at, index) in
-            inner_tables.iter().map(|(watched, number)| (*watched, &self.indexes[*number]))
-        {
-            if index.log == images.log.name {
-                writes.note(conn, at, &index.select_current(images))?;
-            }
-        }
-        note_images(writes, conn, images)
+    pub fn end(&self) {
+        *self.watches.write() = Watches::default();
+        self.replaced.lock().take();
+    }
+
+    /// Tells the watch that the copies are about to catch up with these `images`, which therefore explain no later write.
+    pub fn take(&self, Images { log, last }: Images<'_>) {
+        self.watches.read().sources.iter().for_each(|watch| watch.take(&log.name, last));
+    }
+
+    /// Tells the watch that the job's transaction has emptied `log`, after a [check](Self::check).
+    pub fn restart_log(&self, log: &SourceLog<'_>) {
+        self.watches.read().sources.iter().for_each(|watch| watch.restart_log(&log.name));
     }
 
     /// Finds the writes that the logs lack, and adds them in short transactions.
     ///
     /// # Errors
-    /// [`Setback::NeedsProof`] if the watch has lost its baseline, or if a search index was written directly.
+    /// [`Setback::NeedsProof`] if the watch has lost its baseline.
     pub fn sweep(&self, job: &mut Job<'_>) -> Result<()> {
-        let Some(watch) = &*self.watch.read() else { return Ok(()) };
-        let early = self.early.write().take();
-        if let Some(early) = early {
-            sweep_into_logs(job, &early, &|_, missing| Ok(missing))?;
-        }
-        sweep_into_logs(job, &watch.writes, &|conn, missing| {
-            self.without_indexes(conn, watch, missing)
-        })
+        self.end_early(job)?;
+        self.watches.read().sources.iter().try_for_each(|watch| sweep_into_logs(job, watch))
     }
 
-    /// Adds the writes that the logs have missed since the last sweep. If any log lacks more than `images_max` row
-    /// images, it adds none and returns `Undecided`. `conn` holds the write lock.
+    /// Adds the writes that the watch has found so far to the logs. They must be there before a result is stored that may
+    /// have been computed from them, because the next run could not find a value that is gone by then.
+    pub fn store_found(&self, job: &mut Job<'_>) -> Result<()> {
+        self.watches.read().sources.iter().try_for_each(|watch| store_missing(job, watch))
+    }
+
+    /// Confirms that only triggers have written the search indexes since the last call.
+    ///
+    /// # Errors
+    /// [`Setback::NeedsProof`] otherwise, and if the watch cannot tell.
+    pub fn sweep_indexes(&self, job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<()> {
+        let agree = self
+            .watches
+            .read()
+            .indexes
+            .as_ref()
+            .map_or(Ok(true), |watch| watch.sweep(job, slices))?;
+        if agree { Ok(()) } else { Err(Setback::NeedsProof.unwind()) }
+    }
+
+    /// Adds the writes that the logs have missed since the last sweep. If they lack more than `images_max` row images, it adds
+    /// none and returns `Undecided`. `conn` holds the write lock.
     pub fn check(&self, conn: &Connection, images_max: u64) -> Result<Found> {
-        let Some(watch) = &*self.watch.read() else { return Ok(Found::Nothing) };
-        let missing = self.without_indexes(conn, watch, watch.writes.check(conn)?)?;
-        let Some(missing) =
-            missing.filter(|logs| logs.iter().all(|images| images.len() as u64 <= images_max))
-        else {
+        let Some(watch) = &self.watches.read().sources else { return Ok(Found::Nothing) };
+        let missing = watch.check()?.then(|| watch.list_missing(images_max + 1)).transpose()?;
+        let Some(missing) = missing.filter(|images| images.len() as u64 <= images_max) else {
             return Ok(Found::Undecided);
         };
-        for (logged, images) in watch.writes.tables().iter().zip(&missing) {
-            add_images(conn, logged, images)?;
-        }
-        Ok(if missing.iter().all(Vec::is_empty) { Found::Nothing } else { Found::Writes })
+        // The watch keeps these images, because the caller may yet roll back.
+        add_images(conn, watch, &missing)?;
+        Ok(if missing.is_empty() { Found::Nothing } else { Found::Writes })
     }
 
-    /// Filters `missing`, the row images that the watch has found: keeps those that belong in a log, and removes those
-    /// of search indexes. Returns `None` if `missing` is `None`, or if a search index was written directly.
-    fn without_indexes(
+    /// As [`Self::sweep_indexes`], while `conn` holds the write lock. Returns false if such a sweep must decide.
+    pub fn check_indexes(
         &self,
         conn: &Connection,
-        watch: &Watch,
-        missing: Option<Missing>,
-    ) -> Result<Option<Missing>, DbError> {
-        let Some(mut missing) = missing else { return Ok(None) };
-        if self.structures.have_changed_alone(conn)? {
-            return Ok(None);
-        }
-        for (at, number) in &watch.inner_tables {
-            let changed = missing.get_mut(*at).map_or_default(std::mem::take);
-            if !self.indexes[*number].is_explained(conn, &changed)? {
-                return Ok(None);
-            }
-        }
-        Ok(Some(missing))
+        slices: &SliceRunner<'_>,
+        limit: &SliceLimit,
+    ) -> Result<bool> {
+        self.watches
+            .read()
+            .indexes
+            .as_ref()
+            .map_or(Ok(true), |watch| watch.check(conn, slices, limit))
     }
 }
 
-fn note_images(
-    writes: &UnloggedWrites,
-    conn: &Connection,
-    images: Images<'_>,
-) -> Result<(), DbError> {
-    let tables = writes.tables().iter().enumerate();
-    let mut own = tables.filter(|(_, logged)| logged.log_name() == Some(&images.log.name));
-    own.try_for_each(|(at, logged)| {
-        writes.note(conn, at, &images.select(&format!("{}, {MARK_COLUMN}", logged.image_sql())))
-    })
+fn sweep_into_logs(job: &mut Job<'_>, watch: &ImageWatch) -> Result<()> {
+    if !watch.is_quiet() && !pace::read_long(job, |limit| watch.sweep(&limit.leave))? {
+        return Err(Setback::NeedsProof.unwind());
+    }
+    store_missing(job, watch)
 }
 
-/// Returns those images of a sweep that belong in a log, or `None` if the copies must be compared again.
-type Select<'s> = &'s dyn Fn(&Connection, Option<Missing>) -> Result<Option<Missing>, DbError>;
-
-fn sweep_into_logs(job: &mut Job<'_>, writes: &UnloggedWrites, select: Select<'_>) -> Result<()> {
-    if writes.is_quiet(job.conn())? {
-        return Ok(());
-    }
-    let data_version = job.session.data_version()?;
-    let missing = pace::read_long(job, |limit| writes.sweep(data_version, &limit.leave))?;
-    let missing = select(job.conn(), missing)?.ok_or_else(|| Setback::NeedsProof.unwind())?;
-    for (logged, images) in writes.tables().iter().zip(missing) {
-        for images in images.chunks(BATCH_IMAGES) {
-            job.commit(None, |conn| Ok(add_images(conn, logged, images)?))?;
+fn store_missing(job: &mut Job<'_>, watch: &ImageWatch) -> Result<()> {
+    let mut has_more = true;
+    while has_more {
+        let missing = watch.list_missing(BATCH_IMAGES)?;
+        if !missing.is_empty() {
+            job.commit(None, |conn| Ok(add_images(conn, watch, &missing)?))?;
+            watch.forget(&missing)?;
         }
+        has_more = missing.len() as u64 == BATCH_IMAGES;
     }
     Ok(())
 }
 
 fn add_images(
     conn: &Connection,
-    logged: &LoggedTable,
-    images: &[Vec<Datum>],
+    watch: &ImageWatch,
+    images: &[(usize, Vec<Datum>)],
 ) -> Result<(), DbError> {
-    let (Some(first), Some(log)) = (images.first(), logged.log_name()) else { return Ok(()) };
-    let (columns, values) = (logged.image_sql(), keys::parameters(first.len()));
-    let sql = format!("INSERT INTO main.{log} ({columns}, {MARK_COLUMN}) VALUES ({values}, 0)");
-    let add = |image| conn.run("log a write without triggers", &sql, params_from_iter(image));
-    images.iter().try_for_each(|image| add(image).map(drop))
+    for images in images.chunk_by(|one, next| one.0 == next.0) {
+        let (logged, values) = (&watch.tables()[images[0].0], keys::parameters(images[0].1.len()));
+        let (Some(log), columns) = (logged.log_name(), logged.image_sql()) else { continue };
+        let sql = format!("INSERT INTO main.{log} ({columns}, {MARK_COLUMN}) VALUES ({values}, 0)");
+        for (_, image) in images {
+            conn.run("log a write without triggers", &sql, params_from_iter(image))?;
+        }
+    }
+    Ok(())
 }

@@ -148,7 +148,11 @@ impl<'p> SourceLog<'p> {
         };
         let stored = table.stored_columns().map(|column| ident(&column.name));
         let (read, unread) = stored.filter(|name| !image.contains(name)).partition(is_read);
-        LoggedTable { table, linking, log: Log::Images { name: self.name.clone(), read, unread } }
+        LoggedTable {
+            table,
+            linking,
+            log: Log::Images { name: self.name.clone(), id: self.id, read, unread },
+        }
     }
 
     pub fn create(&self) -> String {

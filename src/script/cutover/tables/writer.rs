@@ -122,6 +122,7 @@ impl<'c> CopyWriter<'c> {
         purpose: Purpose,
     ) -> Result<()> {
         let (copy_table, mut transactions) = (&self.tables.copies[at], 0);
+        self.tables.unlogged.store_found(runner.job)?;
         self.prepare(runner.job)?;
         while !changes.is_empty() {
             let granted = changes.iter().take(pace::next_batch_rows(runner)?);

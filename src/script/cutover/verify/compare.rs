@@ -156,11 +156,8 @@ fn read_expected_rows(
 ) -> Result<Option<RowBuffer>> {
     let (scan, mut rows) = (&slices.plan.root_table(copy).scan, RowBuffer::default());
     let sql = format!("{query} AND {} ORDER BY {}", scan.within(range), scan.order());
-    slices.readers.read(|conn| {
-        slices.equipment.equip(conn)?;
-        match rows.read(conn, &sql, params_from_iter(range.parameters())) {
-            Err(error) if error.is_row_error() => Ok(None),
-            read => Ok(read.map(|()| Some(rows))?),
-        }
+    slices.read_briefly(|conn| match rows.read(conn, &sql, params_from_iter(range.parameters())) {
+        Err(error) if error.is_row_error() => Ok(None),
+        read => Ok(read.map(|()| Some(rows))?),
     })
 }

@@ -23,11 +23,11 @@ use std::collections::HashSet;
 use super::catch_up::CatchUp;
 use super::copy;
 use super::slice::failure::OnFailure;
+use super::slice::input::SliceLimit;
 use super::state::{self, Stage, Verification};
 use super::tables::rows::{RowBuffer, RowChange};
 use super::tables::write_log::{self, Dirty, Images, NoVeto};
 use super::tables::writer::{Purpose, check_same};
-use crate::db::Doing;
 use crate::job::error::Result;
 use crate::job::monitor;
 use crate::lineage::index_types::CopyId;
@@ -147,12 +147,10 @@ fn without_logged(
     catch_up.tables.unlogged.sweep(runner.job)?;
     let logs: Vec<_> =
         catch_up.tables.logs.iter().map(|log| Images { log, last: i64::MAX }).collect();
-    let (dirty, with_cells) = slices.readers.read_long(|conn| {
-        slices.equipment.equip(conn)?;
-        let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+    let (dirty, with_cells) = slices.read_within(&SliceLimit::default(), |conn| {
         let (sources, copy) = (&slices.plan.sources, copy_table.copy);
-        let dirty = write_log::dirty(&snapshot, sources, &copy.flow, &logs, &NoVeto::default())?;
-        Ok((dirty, write_log::with_written_cells(&snapshot, copy, &logs)?))
+        let dirty = write_log::dirty(conn, sources, &copy.flow, &logs, &NoVeto::default())?;
+        Ok((dirty, write_log::with_written_cells(conn, copy, &logs)?))
     })?;
     match dirty {
         Dirty::All => keys.clear(),

@@ -17,6 +17,7 @@ use crate::cutover::special::{assigned_ids, few_changes, search_index};
 use crate::cutover::state::{self, Stage, State, Verification};
 use crate::cutover::tables::CutoverTables;
 use crate::cutover::tables::activity::ProgressOf;
+use crate::cutover::tables::unlogged::Starts;
 use crate::cutover::{pace, switch};
 use crate::db;
 use crate::job::cancellable::run_cancellable;
@@ -340,14 +341,16 @@ fn begin(
 ) -> Result<bool> {
     let (tables, equipment) = (catch_up.tables, catch_up.slices.equipment);
     if tables.candidates.is_unused() {
-        let start =
-            Start::new(runner.job, equipment, proof.cost.snapshot_bytes)?.before_scan(runner.job);
-        proof.rewritten = catch_up.slices.plan.counted.iter().map(|one| one.step.index()).collect();
+        let (plan, job, bytes) = (catch_up.slices.plan, &*runner.job, proof.cost.snapshot_bytes);
+        let starts =
+            Starts::new(plan, &|| Ok(Start::new(job, equipment, bytes)?.before_scan(job)))?;
+        proof.rewritten = plan.counted.iter().map(|one| one.step.index()).collect();
         let rehearsed = switch::rehearse(runner, catch_up, &mut |switched| {
             record.rows_before = tables.activity.caught_up(switched)?;
-            tables.unlogged.begin(switched, &start, &tables.logs)?;
+            tables.unlogged.begin(switched, &starts, plan, &tables.logs)?;
             Ok(proof.begin(switched)?)
         })?;
+        tables.unlogged.end_early(runner.job)?;
         return Ok(rehearsed.is_some());
     }
     let has_caught_up = few_changes::when_complete(runner, catch_up, &mut |conn| {

@@ -32,8 +32,8 @@ const UNDECIDED_MAX: u32 = 3;
 /// that the condition reads in the row to be deleted.
 const OWN_CELLS: usize = 0;
 
-/// Whether the condition's snapshot is still valid, as far as the watch can tell. The snapshot must have been taken
-/// after the watch began.
+/// Whether the condition's snapshot is still valid, as far as the watch can tell. The watch must have
+/// [observed](ConditionWatch::observe) that snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Finding {
     Holds,
@@ -69,6 +69,12 @@ impl ConditionWatch {
         let equipment = runner.ledger.equipment(runner.job.options);
         let cells = CellWatch::begin(runner.job, &equipment, tables)?;
         Ok(cells.map(|cells| Self { cells, rewritten: HashSet::new(), undecided: 0 }))
+    }
+
+    /// Shows the watch the snapshot of `conn`, in which the condition is about to be evaluated. A cell may have another value
+    /// there than before and after it.
+    pub fn observe(&self, conn: &Connection) -> Result<()> {
+        self.cells.observe(conn)
     }
 
     /// Reads the latest writes without the lock, so that the next check is short. A row that was appended after

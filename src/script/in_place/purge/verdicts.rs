@@ -325,6 +325,7 @@ impl<'v> Verdicts<'v> {
         let watch = is_exact.then(|| ConditionWatch::begin(runner, self.statement, self.sweep));
         let watch = watch.transpose()?;
         let found = Reading::new(runner).long_snapshot(runner, |conn| {
+            watch.iter().flatten().try_for_each(|watch| watch.observe(conn))?;
             let mut keys =
                 conn.all(WHAT, &sql, [], |row| Ok(number(&Key::in_row(row, 0..width))))?;
             check_collations()?;

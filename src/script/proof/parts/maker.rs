@@ -261,17 +261,19 @@ impl PartMaker<'_> {
             let reader = PageReader::open(readers.db())?;
             Arc::new(Mutex::new(Reading { reader, looked_up: Vec::new() }))
         };
+        readers.prepare_to_observe()?;
         let _short = readers.begin_short_read();
         // After an error the connection is dropped, which ends its snapshot.
-        self.begin_snapshot(reading.lock().reader.conn())?;
+        self.begin_snapshot(readers, reading.lock().reader.conn())?;
         let done = work(&reading)?;
         reading.lock().reader.conn().execute_batch("COMMIT").doing(WHAT)?;
         self.idle.lock().push(reading);
         Ok(done)
     }
 
-    fn begin_snapshot(&self, conn: &Connection) -> Result<(), Halt> {
-        db::begin_snapshot(conn)?;
+    fn begin_snapshot(&self, readers: &Readers, conn: &Connection) -> Result<(), Halt> {
+        conn.execute_batch("BEGIN").doing(WHAT)?;
+        readers.observe(conn, "main")?;
         let is_same = conn.setting::<i64>("schema_version")? == self.schema_version
             && (!self.looks_up || self.division.template.can_share(conn.setting("page_count")?));
         if is_same { Ok(()) } else { Err(Halt::NotInParts("the database has changed".to_owned())) }

@@ -3,7 +3,7 @@
 //! which the rollback replays them.
 //!
 //! The checksums in [`sums`] show whether there was such a write before a snapshot. A [`CellWatch`], which finds
-//! changed rows by comparing the pages that the WAL names, begins before that snapshot, and lasts until the switch.
+//! changed rows by comparing the pages that the WAL names, observes that snapshot, and lasts until the switch.
 //! The entries in the logs must add up to each change that the watch finds. Otherwise the checksums are computed again,
 //! and they decide whether the rollback may continue.
 
@@ -63,7 +63,7 @@ impl<'w> Watch<'w> {
         self.cells = CellWatch::begin(runner.job, &down.equipment, watched.collect())?;
 
         let logs: Vec<&Log> = self.tables.iter().map(|(log, _)| *log).collect();
-        let present = sums::read(runner, down.names, &logs)?;
+        let present = sums::read(runner, down.names, &logs, self.cells.as_ref())?;
         let write = self.tables.iter().find_map(|(log, columns)| {
             sums::describe_write(log, columns, [rollback.sums.as_ref()?, &present])
         });

@@ -20,7 +20,7 @@ use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::writer::CopyWriter;
 use crate::cutover::{copy, pace};
 use crate::db::crdt::reader;
-use crate::db::{Doing, Position, Range, Splitter, Sql, Table};
+use crate::db::{Position, Range, Splitter, Sql, Table};
 use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
@@ -167,8 +167,7 @@ fn check_range(
 ) -> Result<u64> {
     let (copy, picks) = (copy_table.copy, [Pick::Range(range)]);
     let table = slices.plan.root_table(copy);
-    let (rows, is_clean) = slices.readers.read(|conn| {
-        slices.equipment.equip(conn)?;
+    let (rows, is_clean) = slices.read_briefly(|conn| {
         // A slice reports an error of the query, with its row.
         match kept.suspect.as_deref().map(|sql| count_rows(conn, table, range, sql)) {
             Some(Ok(Some((rows, suspects)))) => Ok((rows, suspects == 0)),
@@ -221,18 +220,19 @@ fn confirm(
     changes: Option<&str>,
 ) -> Result<()> {
     let table = slices.plan.root_table(copy);
-    slices.readers.read(|conn| {
+    let lengths = copy.kept.iter().flat_map(|kept| &kept.lengths).next();
+    if changes.is_none() && lengths.is_none() {
+        return Ok(());
+    }
+    slices.read_briefly(|conn| {
         if changes.map_or(Ok(false), |sql| has_row(conn, table, &table.sql(), picks, sql))? {
             return Err(Setback::NeedsCopies("the file changes a stored value").unwind());
         }
-        let Some((storage, differs)) = copy.kept.iter().flat_map(|kept| &kept.lengths).next()
-        else {
-            return Ok(());
-        };
+        let Some((storage, differs)) = lengths else { return Ok(()) };
         // An imposter must not outlive the snapshot in which its root page was read.
         let (own, name) = (reader(&slices.db)?, "_dotfill_records");
         slices.equipment.functions.load_collations(&own)?;
-        own.execute_batch("BEGIN").doing(WHAT)?;
+        let _snapshot = slices.begin_snapshot(&own)?;
         let root_page = Object::existing(&own, &table.name)?.root_page;
         crate::db::imposter::create_imposter(&own, name, &storage.definition(name), root_page)?;
         if has_row(&own, table, name, picks, differs)? {

@@ -6,6 +6,7 @@
 
 use rusqlite::Connection;
 
+use super::leaves::varint;
 use crate::db::{DbError, Sql};
 
 const WHAT: &str = "arrange the segments of a search index";
@@ -87,13 +88,6 @@ fn taken<'r, T>(
     let before = *rest;
     let value = read(rest)?;
     Some((&before[..before.len() - rest.len()], value))
-}
-
-/// Reads a varint of `SQLite` that has at most eight bytes.
-fn varint(rest: &mut &[u8]) -> Option<u64> {
-    let (bytes, after) = rest.split_at(rest.iter().take(8).position(|byte| *byte < 0x80)? + 1);
-    *rest = after;
-    Some(bytes.iter().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
 }
 
 #[cfg(test)]

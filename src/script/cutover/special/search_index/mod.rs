@@ -7,7 +7,9 @@
 mod build;
 mod exchange;
 mod finder;
+mod leaves;
 mod levels;
+mod terms;
 mod watch;
 
 use std::time::Instant;
@@ -15,7 +17,7 @@ use std::time::Instant;
 pub(crate) use self::build::build_all;
 pub(crate) use self::exchange::{drop_copy, drop_exchanged, exchanged, retire, why_no_copy};
 pub(crate) use self::finder::Finder;
-pub(crate) use self::watch::{Structures, WatchedIndex};
+pub(crate) use self::watch::IndexWatch;
 use crate::cutover::analyse::plan::{CopyLayout, Plan};
 use crate::cutover::setback::Setback;
 use crate::cutover::tables::copy_table::CopyTable;

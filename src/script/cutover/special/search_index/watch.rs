@@ -1,125 +1,141 @@
 //! Notices a direct write to a refilled search index after the proof. The switch would lose it.
 //!
-//! FTS5 has one row for each entry in an inner table. The triggers only write the entries of rows that are in the log of
-//! their table, and leave each equal to its row. Any other change there is a direct write. An index without content of
-//! its own has only the sizes of its entries there, or nothing. [`Structures`] covers every index and every write, but
-//! only at times when the application writes no logged row.
+//! The triggers keep the entry of each row equal to that row. So whatever has changed in the index or in its table, the two
+//! must agree there. FTS5 has a row with the values of each entry in an inner table. For an index with external content, it
+//! has only their sizes there, or nothing, so the [terms](super::terms) are compared too.
 
-use std::collections::HashSet;
-
-use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::WHAT;
+use super::terms::Comparison;
 use crate::cutover::analyse::plan::{CopyLayout, Plan};
-use crate::cutover::tables::write_log::{Images, SourceLog};
-use crate::db::quote::{ident, list};
-use crate::db::{self, Datum, DbError, Doing, Sql, Table};
-use crate::runner::unlogged::LoggedTable;
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::slice::{Capacity, SliceRunner};
+use crate::db::{self, Datum, DbError, Doing, Position, Sql, Table};
+use crate::job::Job;
+use crate::job::error::Result;
+use crate::lineage::{Mirror, Search};
+use crate::runner::unlogged::{CellWatch, Changed, Log, LoggedTable, Start};
 
-/// A refilled index, and the log of the table whose triggers write it.
-pub(crate) struct WatchedIndex {
-    name: String,
-    pub log: String,
-    /// The rowid of that table, as SQL.
-    rowid: String,
-    /// The condition that the entry with the rowid `_dotfill_id` is that of its row.
-    is_current: String,
+/// Watches all refilled indexes of a plan.
+pub(crate) struct IndexWatch {
+    cells: CellWatch,
+    places: Vec<Places>,
 }
 
-impl WatchedIndex {
-    pub fn all(plan: &Plan, logs: &[SourceLog<'_>]) -> Vec<Self> {
-        let watched = plan.copies.iter().filter(|copy| copy.flow.keeps_keys).filter_map(|copy| {
-            let CopyLayout::Search(search) = &copy.layout else { return None };
-            let (is_current, table) = (search.is_entry_current.clone()?, plan.root_table(copy));
-            let log = logs.iter().find(|log| log.source.table.name == table.name)?.name.clone();
-            Some(Self {
-                name: copy.name.as_str().into(),
-                log,
-                rowid: table.scan.columns(),
-                is_current,
-            })
-        });
-        watched.collect()
+/// The positions of an index's tables among the watched ones.
+struct Places {
+    /// The application's table.
+    rows: usize,
+    /// The inner table with the values of the entries, or else the one with their sizes.
+    entries: Option<usize>,
+    /// The inner table with the terms, if the index does not store its values.
+    terms: Option<usize>,
+}
+
+fn list_refilled(plan: &Plan) -> impl Iterator<Item = (&str, &Search, &Mirror)> {
+    plan.copies.iter().filter_map(|copy| match &copy.layout {
+        CopyLayout::Search(search) => Some((copy.name.as_str(), search, search.mirror.as_deref()?)),
+        CopyLayout::Table(_) => None,
+    })
+}
+
+impl IndexWatch {
+    pub fn is_needed(plan: &Plan) -> bool {
+        list_refilled(plan).next().is_some()
     }
 
-    /// The query for the rowids of those `images` whose entries are as the triggers leave them.
-    pub fn select_current(&self, images: Images<'_>) -> String {
-        let rowids = images.select(&format!("{} AS _dotfill_id", self.rowid));
-        format!("SELECT _dotfill_id FROM ({rowids}) WHERE {}", self.is_current)
-    }
-
-    /// Its inner table with the values of the entries, or else the one with their sizes.
-    pub fn read_inner_table(&self, conn: &Connection) -> Result<Option<LoggedTable>, DbError> {
-        let inner = db::full_text::fts5_tables(conn, &self.name)?;
-        let find = |wanted: &str| inner.iter().find(|(ending, _)| *ending == wanted);
-        let Some((_, name)) = find("content").or_else(|| find("docsize")) else { return Ok(None) };
-        // Only an ordinary table has a description.
-        let scratch = db::open_private(":memory:").doing(WHAT)?;
-        scratch
-            .execute_batch(&db::definition(conn, "table", name)?.unwrap_or_default())
-            .doing(WHAT)?;
-        let table = Table::read_to_index(&scratch, name)?;
-        let columns: Vec<String> =
-            table.columns.iter().map(|column| column.name.to_string()).collect();
-        Ok(Some(LoggedTable::of_cells(&table, &columns)))
-    }
-
-    /// Whether the triggers account for all entries whose keys have `changed`.
-    pub fn is_explained(&self, conn: &Connection, changed: &[Vec<Datum>]) -> Result<bool, DbError> {
-        if changed.is_empty() {
-            return Ok(true);
+    /// Takes the baseline. `conn` is the job's connection. Returns `None` if no watch is needed, or possible.
+    pub fn begin(conn: &Connection, start: &Start, plan: &Plan) -> Result<Option<Self>> {
+        let (mut tables, mut places) = (Vec::new(), Vec::new());
+        let mut add = |cells: LoggedTable, is_copied: bool| {
+            tables.push(LoggedTable { log: Log::Judged { is_copied }, ..cells });
+            tables.len() - 1
+        };
+        for (name, search, mirror) in list_refilled(plan) {
+            let inner = db::full_text::fts5_tables(conn, name)?;
+            let describe = |wanted: &[&str]| {
+                let find = |wanted: &&str| inner.iter().find(|(ending, _)| ending == wanted);
+                wanted
+                    .iter()
+                    .find_map(find)
+                    .map(|(_, table)| describe_inner_table(conn, table))
+                    .transpose()
+            };
+            places.push(Places {
+                rows: add(LoggedTable::of_cells(&mirror.table, &mirror.columns), false),
+                entries: describe(&["content", "docsize"])?.map(|cells| add(cells, false)),
+                terms: describe(&["data"])?
+                    .filter(|_| !search.has_content)
+                    .map(|cells| add(cells, true)),
+            });
         }
-        let sql = format!("SELECT {} FROM main.{}", self.rowid, self.log);
-        let logged: HashSet<i64> =
-            conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect();
-        let is_current =
-            format!("SELECT 1 FROM (SELECT ?1 AS _dotfill_id) WHERE {}", self.is_current);
-        for key in changed {
-            let [Datum::Integer(id)] = key[..] else { return Ok(false) };
-            if !logged.contains(&id) || !conn.has(WHAT, &is_current, [id])? {
-                return Ok(false);
+        Ok(CellWatch::begin_at(conn, start, tables)?.map(|cells| Self { cells, places }))
+    }
+
+    /// Whether only triggers have written the indexes since the last sweep. It holds no lock.
+    pub fn sweep(&self, job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<bool> {
+        let limit = SliceLimit::default();
+        let judge =
+            |changed: &Changed, sides: [&Connection; 2]| self.agree(slices, changed, sides, &limit);
+        Ok(self.cells.sweep_and_judge(job, &limit.leave, &judge)?.is_some())
+    }
+
+    /// The same under the write lock, which `conn` holds. It also returns false if it cannot tell within `limit`.
+    pub fn check(
+        &self,
+        conn: &Connection,
+        slices: &SliceRunner<'_>,
+        limit: &SliceLimit,
+    ) -> Result<bool> {
+        let judge =
+            |changed: &Changed, sides: [&Connection; 2]| self.agree(slices, changed, sides, limit);
+        Ok(self.cells.check_and_judge(conn, &judge)?.is_some())
+    }
+
+    /// Whether each index agrees with its table wherever one of them has `changed`.
+    fn agree(
+        &self,
+        slices: &SliceRunner<'_>,
+        changed: &Changed,
+        sides: [&Connection; 2],
+        limit: &SliceLimit,
+    ) -> Result<bool> {
+        let rowids = |at: Option<usize>| -> Vec<i64> {
+            at.iter().flat_map(|at| &changed[*at]).filter_map(rowid).collect()
+        };
+        for ((name, search, mirror), places) in list_refilled(slices.plan).zip(&self.places) {
+            let (rows, records) = (rowids(Some(places.rows)), rowids(places.terms));
+            if let Some(is_current) = &mirror.is_entry_current {
+                for id in rowids(places.entries).iter().chain(&rows) {
+                    if limit.is_over() || !sides[1].has(WHAT, is_current, [id])? {
+                        return Ok(false);
+                    }
+                }
+            }
+            if places.terms.is_some() && !(rows.is_empty() && records.is_empty()) {
+                let scratch = &slices.open_empty(Capacity::SomeRows, &SliceLimit::default())?;
+                if !(Comparison { name, search, mirror, sides, scratch, limit })
+                    .agrees(&records, &rows)?
+                {
+                    return Ok(false);
+                }
             }
         }
         Ok(true)
     }
 }
 
-/// Follows the records in which FTS5 keeps its totals and lists its segments. Each write to an index changes one of them.
-pub(crate) struct Structures {
-    /// The query for those records of all refilled indexes, and for whether any log has an image.
-    sql: Option<String>,
-    remembered: Mutex<Option<String>>,
+fn rowid(key: &Position) -> Option<i64> {
+    if let [Datum::Integer(id)] = key.0[..] { Some(id) } else { None }
 }
 
-impl Structures {
-    pub fn new(plan: &Plan, logs: &[SourceLog<'_>]) -> Self {
-        let records = list(plan.copies.iter().filter(|copy| copy.is_refilled()).map(|copy| {
-            let data = ident(&format!("{}_data", copy.name));
-            format!("(SELECT group_concat(hex(block)) FROM main.{data} WHERE id IN (1, 10))")
-        }));
-        let images = logs.iter().map(|log| format!("EXISTS (SELECT 1 FROM main.{})", log.name));
-        let sql = (!records.is_empty())
-            .then(|| format!("SELECT concat({records}), 1 IN ({})", list(images)));
-        Self { sql, remembered: Mutex::default() }
-    }
-
-    /// Accepts the indexes as `conn` sees them, because the proof or the present images of the logs account for that.
-    pub fn remember(&self, conn: &Connection) -> Result<(), DbError> {
-        *self.remembered.lock() = self.read(conn)?.map(|(records, _)| records);
-        Ok(())
-    }
-
-    /// Whether an index has changed since, although no log has an image that could explain it.
-    pub fn have_changed_alone(&self, conn: &Connection) -> Result<bool, DbError> {
-        let Some(remembered) = self.remembered.lock().clone() else { return Ok(false) };
-        Ok(self
-            .read(conn)?
-            .is_some_and(|(records, has_images)| !has_images && records != remembered))
-    }
-
-    fn read(&self, conn: &Connection) -> Result<Option<(String, bool)>, DbError> {
-        let Some(sql) = &self.sql else { return Ok(None) };
-        conn.first(WHAT, sql, [], |row| row.try_into())
-    }
+/// Describes a watch of all cells of an inner table.
+fn describe_inner_table(conn: &Connection, name: &str) -> Result<LoggedTable, DbError> {
+    // Only an ordinary table has a description.
+    let scratch = db::open_private(":memory:").doing(WHAT)?;
+    scratch.execute_batch(&db::definition(conn, "table", name)?.unwrap_or_default()).doing(WHAT)?;
+    let table = Table::read_to_index(&scratch, name)?;
+    let columns: Vec<String> = table.columns.iter().map(|column| column.name.to_string()).collect();
+    Ok(LoggedTable::of_cells(&table, &columns))
 }
