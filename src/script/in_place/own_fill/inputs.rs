@@ -14,7 +14,7 @@ use rusqlite::Connection;
 use super::hashes::{Hashes, PassHashes, RANGE_BITS, Series};
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
-use crate::db::{self, DbError, Doing, Position, Sql};
+use crate::db::{self, DbError, Doing, Position, Range, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
@@ -30,6 +30,8 @@ use crate::statement::ledger::reserved::is_reserved;
 const WHAT: &str = "look for writes without triggers";
 /// The most marks that one transaction writes.
 const BATCH_MARKS: usize = 512;
+/// The ranges of hashes that are compared in one snapshot. Each snapshot may cost a step of the watch.
+const SNAPSHOT_RANGES: usize = 4;
 /// How often the tables are compared with their hashes. Each failure of the watch needs a further comparison, and then
 /// the run ends.
 const CONFIRMATIONS_MAX: u32 = 3;
@@ -106,7 +108,7 @@ impl Inputs {
         let rows = rows.map(|pass| Ok(pass?.map_or(0, |pass| pass.counters.rows_passed)));
         let rows = rows.sum::<Result<u64>>()?;
         runner.job.pace.stage(Stage::Verifying, 0, rows);
-        self.sources.iter().try_for_each(|source| source.confirm(runner))
+        self.sources.iter().try_for_each(|source| source.confirm(runner, self.watch.as_ref()))
     }
 
     /// Reads the latest writes without the lock, so that the next check under the lock is short. If too many rows have
@@ -244,23 +246,38 @@ impl Source {
         Ok(pass.map(|pass| Series::after(pass.position)).or_else(|| self.find_start(runner)))
     }
 
-    /// Marks the rows that lack the hashes of the last pass.
-    fn confirm(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
+    /// Marks the rows that lack the hashes of the last pass. It shows its snapshots to `watch`, because a row may have its
+    /// hash only in one of those.
+    fn confirm(&self, runner: &mut Runner<'_, '_>, watch: Option<&CellWatch>) -> Result<()> {
         self.mark_caught_up(runner)?;
         let (hashes, reading) = (self.open_hashes(runner)?, Reading::new(runner));
         let series = self.find_series(runner, usize::MAX)?;
         let series = series.unwrap_or(Series::after(self.positions[0]));
-        let cut: Cut<'_, _> = &|hand_out| hashes.list_ranges(&reading, series, hand_out);
-        let compare = |(range, number)| {
+        let cut: Cut<'_, Vec<(Range, Option<i64>)>> = &|hand_out| {
+            let mut ranges = Vec::new();
+            hashes.list_ranges(&reading, series, &mut |range| {
+                ranges.push(range);
+                ranges.len() < SNAPSHOT_RANGES || hand_out(std::mem::take(&mut ranges))
+            })?;
+            hand_out(ranges);
+            Ok(())
+        };
+        let compare = |ranges: Vec<(Range, Option<i64>)>| {
             reading.snapshot(|conn| {
-                let (rows, keys) = hashes.find_changed(conn, &range, number)?;
+                watch.map_or(Ok(()), |watch| watch.observe(conn))?;
+                let (mut rows, mut keys) = (0, Vec::new());
+                for (range, number) in ranges {
+                    let (read, changed) = hashes.find_changed(conn, &range, number)?;
+                    rows += read;
+                    keys.extend(changed);
+                }
                 Ok((rows, self.without_due(conn, keys)?))
             })
         };
         let threads = runner.job.threads();
         std::thread::scope(|scope| {
             let mut changed = Vec::new();
-            for compared in ordered(scope, (threads, 4 * threads), cut, &compare)? {
+            for compared in ordered(scope, (threads, 3 * threads), cut, &compare)? {
                 let (rows, keys) = compared?;
                 changed.extend(keys);
                 runner.job.pace.passed(rows);
