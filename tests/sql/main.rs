@@ -127,6 +127,7 @@ mod the_application_wins;
 mod the_applications_sqlite_is_respected;
 mod the_way_back_is_checked;
 mod the_way_back_keeps_writes_without_triggers;
+mod unique_keys_that_change_catch_up;
 mod unusual_tables_run_in_every_way;
 mod upkeep_harms_no_file;
 mod values_that_builds_treat_differently_are_noticed;

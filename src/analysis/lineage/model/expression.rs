@@ -11,7 +11,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{Affinity, COLLATIONS};
 
 /// Functions that an index on the application's table may have: those that return text, and those that return an argument.
-pub(crate) const SAFE_TEXT: &str = "lower upper trim ltrim rtrim";
+pub(super) const SAFE_TEXT: &str = "lower upper trim ltrim rtrim";
 const SAFE_CHOOSING: &str = "coalesce ifnull iif nullif";
 
 /// Further functions whose results a column of text stores as they are. `SQLite` declares no types of results.

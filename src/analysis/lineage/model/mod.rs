@@ -13,7 +13,6 @@ mod target;
 mod value;
 
 pub(super) use self::alike::{is_function_of, text_argument};
-pub(crate) use self::expression::SAFE_TEXT;
 pub(super) use self::expression::conditional_value;
 pub use self::leading::{Leading, OrderTerm};
 pub use self::operation::{Counter, Operation, Probe, Role};

@@ -73,7 +73,8 @@ pub enum Reach {
     Path,
     /// Only whether there is any.
     Any,
-    /// If such a row exists, the part cannot be computed in slices.
+    /// If such a row exists, the part cannot be computed in slices. If there are nodes below it, which are vetoes too, the row
+    /// counts only if it reaches a row of one of those.
     Veto,
 }
 
@@ -376,6 +377,7 @@ impl Part {
     pub(crate) fn add(&mut self, sources: &Sources, node: Node) -> Result<usize, TraceError> {
         if let Anchor::Node(at) = node.anchor
             && self.nodes[at].source == node.source
+            && node.reach != Reach::Veto
         {
             let anchor = &self.nodes[at];
             let is_same_group = node.keys.iter().all(|key| key.from == key.to)

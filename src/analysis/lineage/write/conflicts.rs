@@ -1,76 +1,22 @@
-//! Conflict clauses, by which rows with the same unique key depend on one another.
+//! Conflict clauses, by which rows with the same unique key depend on one another. For an `UPDATE`, see
+//! [`super::key_updates`].
 
 use sqlite3_parser::ast::{Expr, Stmt, Upsert, UpsertDo};
 
 use super::super::context::{Catalog, StatementState};
 use super::super::error::{Opaque, TraceError};
 use super::super::model::{
-    Collation, Event, Operation, Part, SAFE_TEXT, Scope, TableShape, Target, Value, link_equal,
+    Collation, Event, Operation, Part, Scope, TableShape, Target, Value, link_equal,
 };
 use super::super::query::Usage;
-use super::super::syntax::{ignores, unquoted};
+use super::super::syntax::{column_name, ignores, unquoted};
 use super::WriteTracer;
-use super::change::Assignment;
 use super::parents::{Direction, Reference, find_references};
 use super::triggers::firing_triggers;
 use crate::db::schema::Objects;
-use crate::db::{self, Affinity, Sql};
+use crate::db::{self, Sql};
 
 impl<'a> WriteTracer<'_, 'a> {
-    /// Makes the `updated` rows depend on those whose unique key they may take. In general that has no end, but a row can
-    /// only take a key from one that agrees with it in the columns that stay, or that are only normalised.
-    pub(super) fn link_update_conflicts(
-        &mut self,
-        target: &Target<'_>,
-        assigned: &[Assignment<'a>],
-        before: &mut [Part],
-        updated: &mut [Part],
-    ) -> Result<(), TraceError> {
-        let (shape, width) = (&target.shape, target.shape.columns.len());
-        let is_generated = |at: usize| shape.columns[at].is_generated;
-        let is_set = |at: usize| is_generated(at) || assigned.iter().any(|set| set.column == at);
-        let keys = shape.unique_keys.iter();
-        let keys: Vec<_> = keys
-            .filter(|key| key.as_ref().is_none_or(|key| key.iter().any(|(at, _)| is_set(*at))))
-            .collect();
-        let is_normalised = |(at, _): &(usize, String)| {
-            let column = &shape.columns[*at];
-            let mut sets = assigned.iter().filter(|set| set.column == *at);
-            let is_text = column.affinity == Affinity::Text;
-            let may_get_default = column.takes_default() && is_set(*at);
-            !column.is_generated
-                && !may_get_default
-                && sets.all(|Assignment { expr, .. }| {
-                    is_text && expr.is_some_and(|expr| normalises(expr, shape, *at))
-                })
-        };
-        let is_deleting = target.may_replace();
-        let key: Vec<_> = match keys[..] {
-            [] => return Ok(()),
-            [Some(key)] if key.iter().any(is_normalised) && target.fired.is_none() => {
-                key.iter().filter(|one| is_normalised(one)).cloned().collect()
-            }
-            _ => return Err(Opaque("it updates a unique key with a conflict clause")),
-        };
-        let columns: Vec<usize> = assigned.iter().map(|set| set.column).collect();
-        if has_reactions(self.catalog, self.statement, self.operations, target, &columns)? {
-            return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
-        }
-        // Rows that the condition leaves out have keys too.
-        for (before, updated) in before.iter_mut().zip(&mut *updated) {
-            updated.filter.clone_from(&before.filter);
-            before.is_exact &= !is_deleting;
-        }
-        self.catalog.objects[target.object].changes_rows |= is_deleting;
-        // The other rows of a group are written too, so they need their parents.
-        self.link_key_checks(target.object, shape, &Event::Update(columns), updated)?;
-        if is_deleting {
-            self.parents().link_former_parents(target.object, shape, &Event::Delete, updated)?;
-        }
-        let new_key = |part: &Part| key_of(&key, &part.values[width..]);
-        link_equal(&self.catalog.sources, updated, &new_key).map(drop)
-    }
-
     /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end. The first `older`
     /// parts were in the table before; the others have values for the `given` columns.
     pub(super) fn link_insert_conflicts(
@@ -233,7 +179,7 @@ fn computed_keys<'a>(
 }
 
 /// Whether the target's conflict clause fires triggers or concerns children, by deleting rows or by setting `columns`.
-fn has_reactions(
+pub(super) fn has_reactions(
     catalog: &mut Catalog<'_>,
     statement: &mut StatementState<'_>,
     operations: &[Operation],
@@ -256,25 +202,12 @@ fn has_reactions(
 }
 
 /// The values of a unique key in `row`, with the key's collations.
-fn key_of(key: &[(usize, String)], row: &[Value]) -> Vec<Value> {
+pub(super) fn key_of(key: &[(usize, String)], row: &[Value]) -> Vec<Value> {
     let value = |(at, name): &(usize, String)| Value {
         collation: Collation::Explicit(name.clone()),
         ..row[*at].clone()
     };
     key.iter().map(value).collect()
-}
-
-/// Whether `expr` only trims column number `at`, or changes its case. Applied again, it changes nothing.
-fn normalises(expr: &Expr<'_>, shape: &TableShape, at: usize) -> bool {
-    match expr {
-        Expr::FunctionCall { name, args: Some([inner]), filter_over: None, .. } => {
-            let is_named = |one: &str| one.eq_ignore_ascii_case(name.0);
-            SAFE_TEXT.split(' ').any(is_named) && normalises(inner, shape, at)
-        }
-        Expr::Id(id) => shape.position(&unquoted(id.0)) == Some(at),
-        Expr::Name(name) => shape.position(&unquoted(name.0)) == Some(at),
-        _ => false,
-    }
 }
 
 /// Whether the second of two rows with the same values in the `given` columns is sure to be left out.
@@ -293,8 +226,9 @@ fn drops_repeats(
     // A clause for one key does not cover the others.
     let targets = upsert.and_then(|one| one.index.as_ref()).map(|index| index.targets);
     let is_covered = targets.is_none_or(|targets| {
-        let is_rowid =
-            |term: &Expr<'_>| shape.rowid().is_some_and(|at| normalises(term, shape, at));
+        let is_rowid = |term: &Expr<'_>| {
+            shape.rowid().is_some_and(|at| shape.position(&column_name(term)) == Some(at))
+        };
         shape.unique_keys.len() == 1 + usize::from(shape.rowid().is_some())
             && !targets.iter().any(|term| is_rowid(&term.expr))
     });

@@ -8,6 +8,7 @@ mod clauses;
 mod conflicts;
 mod foreign_keys;
 mod insert;
+mod key_updates;
 mod parents;
 mod repeats;
 mod triggers;

@@ -176,9 +176,10 @@ impl Flow {
         facts: &mut Facts,
         sources: &Sources,
     ) -> Result<(), DbError> {
-        for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
+        for (at, node) in self.nodes.iter().enumerate() {
             let source = &sources[node.source];
-            if node.reach == Reach::Any || !source.is_large() {
+            let is_shared = node.anchor == Anchor::Everywhere && node.reach != Reach::Any;
+            if !is_shared || !source.is_large() || self.vetoes_below(at).next().is_some() {
                 continue;
             }
             let rows =
@@ -238,13 +239,45 @@ impl Flow {
 
     /// Whether `conn` has a row because of which the result can only be computed whole.
     pub fn is_vetoed(&self, conn: &Connection, sources: &Sources) -> Result<bool, DbError> {
-        for node in self.nodes.iter().filter(|node| node.reach == Reach::Veto) {
-            let (table, filter) = (sources[node.source].table.sql(), filter(node, ""));
-            if may_have_row(conn, &format!("SELECT 1 FROM main.{table} WHERE {filter}"))? {
+        for (at, node) in self.nodes.iter().enumerate() {
+            let rows = format!("main.{} WHERE 1", sources[node.source].table.sql());
+            if (node.anchor, node.reach) == (Anchor::Everywhere, Reach::Veto)
+                && may_have_row(conn, &self.select_affecting_all(sources, "main", at, &rows))?
+            {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// The nodes of which a row of the veto number `at` must reach one, if there are any.
+    fn vetoes_below(&self, at: usize) -> impl Iterator<Item = &Node> {
+        self.nodes
+            .iter()
+            .filter(move |node| (node.anchor, node.reach) == (Anchor::Node(at), Reach::Veto))
+    }
+
+    /// The query for whether some `rows` of node number `at`, which has no anchor, affect all rows of the result.
+    fn select_affecting_all(
+        &self,
+        sources: &Sources,
+        schema: &str,
+        at: usize,
+        rows: &str,
+    ) -> String {
+        let rows = format!("{rows} AND {}", filter(&self.nodes[at], ""));
+        let select_reached = |node: &Node| {
+            let source = &sources[node.source];
+            let table = format!("{schema}.{}", source.table.sql());
+            let reached = matching(&table, source, &node.keys, Direction::Forward, &rows);
+            format!("SELECT 1 FROM {reached} AND {}", filter(node, "+"))
+        };
+        let queries: Vec<String> = self.vetoes_below(at).map(select_reached).collect();
+        if queries.is_empty() {
+            format!("SELECT 1 FROM {rows}")
+        } else {
+            queries.join(" UNION ALL ")
+        }
     }
 
     /// The same with all witnesses in place of one, which only an index finds quickly.
@@ -262,7 +295,8 @@ impl Flow {
     /// The same without the keys that may fail for a row, which only reaches more rows. `None` if it has no such key.
     pub fn without_unsafe_keys(&self) -> Option<Self> {
         let (mut flow, mut has_changed) = (self.clone(), false);
-        for node in flow.nodes.iter_mut().filter(|node| node.keys.iter().any(|key| !key.is_safe)) {
+        let loaded = flow.nodes.iter_mut().filter(|node| node.reach != Reach::Veto);
+        for node in loaded.filter(|node| node.keys.iter().any(|key| !key.is_safe)) {
             has_changed = true;
             node.keys.retain(|key| key.is_safe);
             (node.reach, node.leading, node.only_first) = (Reach::Rows, None, false);
@@ -392,9 +426,28 @@ impl Flow {
         let Some((anchor, search)) = self.backward_searches(at).next() else {
             return Ok(self.dependents(sources, "main", at, rows));
         };
-        let found = if self.nodes[at].reach == Reach::Path { None } else { find(search, rows)? };
+        let (node, rows) = (&self.nodes[at], &self.narrow_to_vetoing(at, rows));
+        let found = if node.reach == Reach::Path { None } else { find(search, rows)? };
         let rows = found.unwrap_or_else(|| self.anchor_rows(sources, "main", (at, anchor), rows));
+        if node.reach == Reach::Veto {
+            return Ok(self.dependents_of_pair(anchor, &rows));
+        }
         self.find_dependents(sources, (anchor, &rows), find)
+    }
+
+    /// These `rows` of node number `at`; of a veto, only those that meet its filter.
+    fn narrow_to_vetoing(&self, at: usize, rows: &str) -> String {
+        let node = &self.nodes[at];
+        if node.reach == Reach::Veto {
+            format!("{rows} AND {}", filter(node, "+"))
+        } else {
+            rows.to_owned()
+        }
+    }
+
+    /// What depends on `rows` of the veto number `at` that have reached a row below it. That row may be gone by now.
+    fn dependents_of_pair(&self, at: usize, rows: &str) -> Dependents {
+        Dependents::All(format!("SELECT 1 FROM {}", self.narrow_to_vetoing(at, rows)))
     }
 
     /// What follows `FROM` for the rows of its `anchor` that reach these `rows` of node number `at`.
@@ -459,10 +512,14 @@ impl Flow {
                 Dependents::Values(format!("SELECT DISTINCT {values} FROM {rows}"))
             }
             Anchor::Everywhere => {
-                Dependents::All(format!("SELECT 1 FROM {rows} AND {}", filter(node, "")))
+                Dependents::All(self.select_affecting_all(sources, schema, at, rows))
             }
             Anchor::Node(anchor) => {
-                let rows = self.anchor_rows(sources, schema, (at, anchor), rows);
+                let rows = self.narrow_to_vetoing(at, rows);
+                let rows = self.anchor_rows(sources, schema, (at, anchor), &rows);
+                if node.reach == Reach::Veto {
+                    return self.dependents_of_pair(anchor, &rows);
+                }
                 self.dependents(sources, schema, anchor, &rows)
             }
         }
@@ -486,7 +543,7 @@ impl Flow {
             all.push(Lookup {
                 source: node.source,
                 terms: terms(|key| &key.to),
-                is_in_first_copy: node.anchor != Anchor::Root,
+                is_in_first_copy: node.anchor != Anchor::Root && node.reach != Reach::Veto,
             });
             if let Anchor::Node(anchor) = node.anchor {
                 all.push(Lookup {

@@ -82,6 +82,10 @@ impl Plan {
         if copy.kept.is_some() || !self.reads_large_source(flow) {
             return BTreeSet::new();
         }
+        // The plan has a veto on pairs of rows only if it has found no such pair, so a search that ends early leaves no doubt.
+        let is_on_pairs = |node: &Node| node.reach == Reach::Veto && !node.keys.is_empty();
+        let apart = Inquiry::new(inquiry.conn);
+        let inquiry = if flow.nodes.iter().any(is_on_pairs) { &apart } else { inquiry };
         let is_whole = flow.is_whole()
             || inquiry.ask(SEARCH_TIME, || flow.is_vetoed(inquiry.conn, &self.sources));
         let reaches_all = |node: &&Node| {

@@ -32,7 +32,7 @@ use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::lineage::index_types::{CopyId, ObjectId, SourceId, StepId};
 use crate::lineage::{
-    self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Role, Scalars, Search,
+    self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Reach, Role, Scalars, Search,
     Sources, TableShape, Trace, TraceOptions, Use,
 };
 use crate::migration::script::{ParsedSql, Temporary};
@@ -401,7 +401,8 @@ impl Plan {
             .filter(|one| one.index.is_unique)
             .map(|one| (one.source, Vec::new()));
         let nodes = self.flows().flat_map(|flow| &flow.nodes).map(|node| {
-            let filter = node.filter.iter().filter(|_| node.anchor == Anchor::Everywhere);
+            let is_filtered = node.anchor == Anchor::Everywhere || node.reach == Reach::Veto;
+            let filter = node.filter.iter().filter(|_| is_filtered);
             (
                 node.source,
                 node.keys.iter().map(|key| key.to.clone()).chain(filter.cloned()).collect(),

@@ -18,7 +18,7 @@ use crate::cutover::slice::failure::RowFailure;
 use crate::cutover::slice::input::{SliceInput, SliceLimit};
 use crate::cutover::state::{self, Verification, Work};
 use crate::cutover::tables::rows::RowBuffer;
-use crate::cutover::tables::write_log::{Dirty, Images, SourceLog};
+use crate::cutover::tables::write_log::{Dirty, Images, NoVeto, SourceLog};
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
@@ -53,6 +53,8 @@ pub(crate) struct Checker<'c> {
     left_to_switch: BTreeSet<usize>,
     /// The operations of the checks for which a probe has had a row. Slices cannot decide those.
     with_probed_rows: BTreeSet<usize>,
+    /// One for each flow of each check.
+    no_vetoes: Vec<Vec<NoVeto>>,
     returns: u32,
     whole_time: Duration,
     repeats: u32,
@@ -72,6 +74,7 @@ impl<'c> Checker<'c> {
             has_failed: false,
             left_to_switch: BTreeSet::new(),
             with_probed_rows: BTreeSet::new(),
+            no_vetoes: unknown_vetoes(slices),
             returns: 0,
             whole_time: Duration::ZERO,
             repeats: 0,
@@ -93,6 +96,8 @@ impl<'c> Checker<'c> {
 
     fn run_with_all_rows(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
         let slices = self.slices;
+        // A check that was due has missed some images.
+        self.no_vetoes = unknown_vetoes(slices);
         (self.with_probed_rows, self.whole_time) = pace::read_long(runner.job, |limit| {
             let began = Instant::now();
             check_whole(slices, limit).map(|probed| (probed, began.elapsed()))
@@ -123,12 +128,18 @@ impl<'c> Checker<'c> {
     }
 
     /// As [`judge`], unless the images concern a check that slices cannot decide.
-    fn judge(&self, check: &Check, logs: &[Images<'_>], limit: &SliceLimit) -> Result<Verdict> {
+    fn judge(
+        &self,
+        n: usize,
+        check: &Check,
+        logs: &[Images<'_>],
+        limit: &SliceLimit,
+    ) -> Result<Verdict> {
         let is_read = |images: &Images<'_>| check.sources.contains(&images.log.number);
         if self.has_probed_rows(check) && logs.iter().any(is_read) {
             return Ok(Verdict::Undecided);
         }
-        judge(self.slices, check, logs, limit)
+        judge(self.slices, check, &self.no_vetoes[n], logs, limit)
     }
 
     /// Runs the checks for the images of a round, before those are removed.
@@ -139,7 +150,7 @@ impl<'c> Checker<'c> {
     ) -> Result<()> {
         for (n, check) in self.followed() {
             let limit = SliceLimit::within(ROUND_TIME, Arc::new(SystemClock::new()));
-            let verdict = self.judge(check, images, &limit)?;
+            let verdict = self.judge(n, check, images, &limit)?;
             if verdict != Verdict::Passed {
                 state::update(runner, |state| state.checks = Work::Due)?;
                 self.due.insert(n);
@@ -165,7 +176,7 @@ impl<'c> Checker<'c> {
         }
         let limit = SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new()));
         for (n, check) in checks.into_iter().filter(|_| !images.is_empty()) {
-            if self.judge(check, &images, &limit)? != Verdict::Passed {
+            if self.judge(n, check, &images, &limit)? != Verdict::Passed {
                 (self.delays, self.delaying) = (self.delays + 1, n);
                 return Ok(false);
             }
@@ -231,15 +242,21 @@ impl<'c> Checker<'c> {
     }
 }
 
+fn unknown_vetoes(slices: &SliceRunner<'_>) -> Vec<Vec<NoVeto>> {
+    let of_check = |check: &Check| check.flows.iter().map(|_| NoVeto::default()).collect();
+    slices.plan.checks().map(of_check).collect()
+}
+
 /// Runs `check` for the rows that the images of `logs` affect.
 fn judge(
     slices: &SliceRunner<'_>,
     check: &Check,
+    no_vetoes: &[NoVeto],
     logs: &[Images<'_>],
     limit: &SliceLimit,
 ) -> Result<Verdict> {
-    let judge_flow = |flow: &Flow| -> Result<Verdict> {
-        let dirty = slices.find_dirty(flow, logs, limit)?;
+    let judge_flow = |flow: &Flow, no_veto: &NoVeto| -> Result<Verdict> {
+        let dirty = slices.find_dirty(flow, no_veto, logs, limit)?;
         let Dirty::Values(values) = dirty else { return Ok(Verdict::Undecided) };
         for values in values.chunks(thresholds().slice_values) {
             if limit.is_over() {
@@ -253,8 +270,8 @@ fn judge(
         }
         Ok(Verdict::Passed)
     };
-    for flow in &check.flows {
-        match judge_flow(flow) {
+    for (flow, no_veto) in check.flows.iter().zip(no_vetoes) {
+        match judge_flow(flow, no_veto) {
             Ok(Verdict::Passed) => {}
             Err(error) if error.is_of_statement() => return Ok(Verdict::Failed),
             Err(error) if limit.has_caused(&error) => return Ok(Verdict::Undecided),

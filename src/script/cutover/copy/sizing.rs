@@ -23,8 +23,8 @@ use crate::db::{Range, Splitter};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
+use crate::lineage::Anchor;
 use crate::lineage::index_types::SourceId;
-use crate::lineage::{Anchor, Reach};
 
 /// A sample takes `SAMPLE_ROWS` neighbouring rows from each of `PLACES` places in the table.
 const SAMPLE_ROWS: u64 = 256;
@@ -42,7 +42,7 @@ pub(crate) fn initial_progress(
     let count = |source: SourceId| plan.sources[source].table.count_rows(conn);
     let rows_total =
         flow.roots().map(|root| count(flow.nodes[root].source)).sum::<Result<u64, _>>()?;
-    let mut by_ranges = flow.keeps_keys && flow.nodes.iter().all(|node| node.reach != Reach::Veto);
+    let mut by_ranges = flow.keeps_keys && !flow.is_vetoed(conn, &plan.sources)?;
     let is_large =
         |lookup: &&Lookup| lookup.is_in_first_copy && plan.sources[lookup.source].is_large();
     for Lookup { source, terms, .. } in flow.lookups().iter().filter(is_large) {

@@ -224,6 +224,7 @@ impl<'w> SliceRunner<'w> {
     pub fn find_dirty(
         &self,
         flow: &Flow,
+        no_veto: &NoVeto,
         logs: &[Images<'_>],
         limit: &SliceLimit,
     ) -> Result<Dirty> {
@@ -233,7 +234,7 @@ impl<'w> SliceRunner<'w> {
                 self.block_indexes
                     .map_or(Ok(None), |all| all.find((conn, "main"), sources, search, rows))
             };
-            Ok(write_log::dirty_by(conn, sources, flow, logs, (&NoVeto::default(), &find))?)
+            Ok(write_log::dirty_by(conn, sources, flow, logs, (no_veto, &find))?)
         })
     }
 
