@@ -10,9 +10,9 @@ pub(super) use self::late_blobs::watch_late_blobs;
 use super::way::{Decision, Way};
 use crate::analyse::rehearse::{Step, place, refused};
 use crate::analyse::{Refusal, nested_json};
-use crate::db::application::Definition;
 use crate::db::application::entries::Written;
 use crate::db::application::values::{Parsed, Values};
+use crate::db::application::{Definition, SchemaChange};
 use crate::db::effects::TableWrites;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
@@ -40,9 +40,9 @@ pub(super) fn check(
     (steps, decision): (&mut [Step], &Decision),
     options: &RunOptions,
 ) -> Result<()> {
-    let after = Definition::all(scratch)?;
+    let change = SchemaChange::read(scratch, before)?;
     for step in steps.iter() {
-        if let Some(refusal) = misspelt_index_column(scratch, &after, step)? {
+        if let Some(refusal) = misspelt_index_column(scratch, &change.after, step)? {
             return Err(refused(migration, &step.statement, refusal));
         }
     }
@@ -55,16 +55,15 @@ pub(super) fn check(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
-    let schemas = Schemas::new(live, (before, after), migration, steps, options)?;
+    let schemas = Schemas::new(live, change, migration, steps, options)?;
     schemas.check_rows(live, migration, steps, (&copied, decisive), options)
 }
 
 /// The definitions before and after a file, with the mismatches that depend on no row. Each of those
 /// has the position of its step.
 pub(super) struct Schemas {
-    before: Vec<Definition>,
-    after: Vec<Definition>,
-    /// The positions in `after` of the definitions that are new or changed.
+    change: SchemaChange,
+    /// The positions of the new and changed definitions in the later one of [`SchemaChange::ends`].
     changed: Vec<usize>,
     unreadable: Vec<(usize, Mismatch)>,
     quoted: Vec<(usize, Mismatch)>,
@@ -74,26 +73,26 @@ pub(super) struct Schemas {
 impl Schemas {
     pub fn new(
         live: &Connection,
-        (before, after): (Vec<Definition>, Vec<Definition>),
+        change: SchemaChange,
         migration: &Migration,
         steps: &[Step],
         options: &RunOptions,
     ) -> Result<Self> {
         let application = application_of(live, migration, options)?;
-        let unreadable = application.unreadable(&before, &after)?.into_iter();
+        let (former, later) = change.ends();
+        let unreadable = application.unreadable(former, later)?.into_iter();
         Ok(Self {
             unreadable: unreadable.map(|(one, mismatch)| (author(steps, one), mismatch)).collect(),
-            quoted: quoted_json(&application, before.iter().chain(&after), steps),
-            changed: Definition::find_changed(&before, &after),
+            quoted: quoted_json(&application, change.before().chain(later), steps),
+            changed: Definition::find_changed(former, later),
             parsed: Parsed::default(),
-            before,
-            after,
+            change,
         })
     }
 
     /// The size of the definitions.
     pub fn text_bytes(&self) -> usize {
-        self.before.iter().chain(&self.after).map(|one| one.sql.len()).sum()
+        self.change.before().chain(self.change.ends().1).map(|one| one.sql.len()).sum()
     }
 
     /// Adds the mismatches that depend on the rows of `live`, and refuses or warns of all. The step
@@ -106,9 +105,9 @@ impl Schemas {
         (copied, decisive): (&[&str], usize),
         options: &RunOptions,
     ) -> Result<()> {
-        let (application, after) = (application_of(live, migration, options)?, &self.after);
-        let changed = self.changed.iter().map(|at| &after[*at]);
-        let schema: Vec<&Definition> = self.before.iter().chain(changed).collect();
+        let (application, after) = (application_of(live, migration, options)?, &self.change.after);
+        let changed = self.changed.iter().map(|at| &self.change.ends().1[*at]);
+        let schema: Vec<&Definition> = self.change.before().chain(changed).collect();
         let values = Values::new(
             live,
             application.versions(),

@@ -51,7 +51,7 @@ use crate::job::application::sqlite_version;
 use crate::job::deadline::{Limit, Timer};
 use crate::job::error::Result;
 use crate::job::gap::Stretch;
-use crate::job::journal::SMALL_BYTES_MAX;
+use crate::job::journal::is_small;
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::precondition;
@@ -75,9 +75,6 @@ use crate::warning::{self, RunWarning};
 /// How long a worker waits for the application's transaction to end. The usual way waits longer, because a signal can
 /// interrupt its wait, but not this one.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-
-/// No larger database is taken to consist of empty tables.
-const SCHEMA_BYTES_MAX: u64 = 128 << 20;
 
 /// A file with its options.
 type File<'m> = (&'m Migration, RunOptions);
@@ -138,7 +135,7 @@ fn report_earlier_run(
         && options.sql.history.is_none()
         && !options.sql.repeats(migration)
         && !needs_job(options)
-        && fits_among_many(db)
+        && fits_among_many(db, Some(conn))
         && basis::is_plain(conn, options)?;
     if !is_over {
         return Ok(None);
@@ -170,12 +167,10 @@ pub fn run(
     let judgements = among.as_ref().map(|among| among.judgements);
     let mut lent = among.as_mut().and_then(|among| among.conn.take());
     for group in files.take_while(group_fits) {
+        let conn = shared.as_ref().map(|shared| &shared.conn).or(lent.as_ref());
         let db_fits = match among {
-            Some(_) => fits_among_many(db),
-            None => {
-                has_few_rows(db, shared.as_ref().map(|shared| &shared.conn))
-                    && !LockWatch::new(db).is_in_use()
-            }
+            Some(_) => fits_among_many(db, conn),
+            None => fits_alone(db, conn),
         };
         if !db_fits {
             break;
@@ -240,7 +235,7 @@ fn lock_limit(conn: &Connection, options: &RunOptions, limit: Duration) -> Resul
 
 /// Whether the database is small and idle, and the options ask for nothing that needs the usual way.
 fn fits(db: &Path, options: &RunOptions) -> bool {
-    !needs_job(options) && is_small_and_idle(db)
+    !needs_job(options) && fits_alone(db, None)
 }
 
 fn needs_job(options: &RunOptions) -> bool {
@@ -258,31 +253,15 @@ fn needs_job(options: &RunOptions) -> bool {
         || sql.effective_max_lock().is_zero()
 }
 
-fn is_small(db: &Path) -> bool {
-    std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX)
-}
-
-/// Whether the database is small, apart from the page that each table and index takes even if it is empty. Otherwise a long
-/// history would outgrow the short way by its schema alone. `conn` is a connection to it, if there is one yet.
-fn has_few_rows(db: &Path, conn: Option<&Connection>) -> bool {
-    let Ok(size) = std::fs::metadata(db).map(|meta| meta.len()) else { return false };
-    let is_schema = |conn: &Connection| {
-        let sql = format!("SELECT count(*) FROM {}", Objects::of(conn).subquery());
-        let objects: u64 = conn.value("measure the schema", &sql, [])?;
-        Ok::<_, DbError>(size <= SMALL_BYTES_MAX + objects * conn.setting::<u64>("page_size")?)
-    };
-    let measure = || conn.map_or_else(|| is_schema(&db::crdt::reader(db)?), is_schema);
-    size <= SMALL_BYTES_MAX || size <= SCHEMA_BYTES_MAX && measure().unwrap_or(false)
-}
-
-fn is_small_and_idle(db: &Path) -> bool {
-    is_small(db) && !LockWatch::new(db).is_in_use()
+/// Whether the database is small and idle.
+fn fits_alone(db: &Path, conn: Option<&Connection>) -> bool {
+    is_small(db, conn) && !LockWatch::new(db).is_in_use()
 }
 
 /// Whether the database is small, and either idle or open in WAL mode, where a transaction blocks no reader.
-fn fits_among_many(db: &Path) -> bool {
+fn fits_among_many(db: &Path, conn: Option<&Connection>) -> bool {
     let locks = LockWatch::new(db);
-    is_small(db) && (!locks.is_in_use() || locks.neighbour().is_some())
+    is_small(db, conn) && (!locks.is_in_use() || locks.neighbour().is_some())
 }
 
 /// The connection and the state that all files on one database share.

@@ -165,7 +165,8 @@ fn find_origin(
 
 /// Whether the rollback of another SQL file may have to know what this one has used.
 fn has_open_files(conn: &Connection) -> Result<bool, DbError> {
+    // The plus sign has SQLite test the phase first, instead of looking up the record of every file.
     let sql = "SELECT 1 FROM _dotfill_migrations WHERE phase NOT IN (?1, ?2) \
-               AND id IN (SELECT migration FROM _dotfill_scripts)";
+               AND +id IN (SELECT migration FROM _dotfill_scripts)";
     conn.has(WHAT, sql, [Phase::Closed, Phase::RolledBack])
 }

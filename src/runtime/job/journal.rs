@@ -17,7 +17,7 @@ use rusqlite::Connection;
 
 use super::session::without_waiting;
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Sql};
 use crate::job::monitor::Monitor;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Upkeep};
@@ -27,6 +27,9 @@ pub const NOTE_SUFFIX: &str = "-dotfill-journal";
 
 /// The size up to which a job is brief.
 pub const SMALL_BYTES_MAX: u64 = 8 << 20;
+
+/// No larger database is taken to consist of empty tables.
+const SCHEMA_BYTES_MAX: u64 = 128 << 20;
 
 /// How long a job waits for other programs to close the database: before the switch, and before the return.
 const CLOSING: Duration = Duration::from_secs(5);
@@ -95,10 +98,22 @@ fn restore(conn: &Connection) -> Result<bool, DbError> {
     }
 }
 
+/// Whether the database is small, apart from the page that each table and index takes even if it is empty. Otherwise a long
+/// history would outgrow the limit by its schema alone. `conn` is a connection to it, if there is one yet.
+pub fn is_small(db: &Path, conn: Option<&Connection>) -> bool {
+    let Ok(size) = std::fs::metadata(db).map(|file| file.len()) else { return false };
+    let is_schema = |conn: &Connection| {
+        let empty_bytes = db::schema::count_objects(conn)? * conn.setting::<u64>("page_size")?;
+        Ok::<_, DbError>(size <= SMALL_BYTES_MAX + empty_bytes)
+    };
+    let measure = || conn.map_or_else(|| is_schema(&db::crdt::reader(db)?), is_schema);
+    size <= SMALL_BYTES_MAX || size <= SCHEMA_BYTES_MAX && measure().unwrap_or(false)
+}
+
+/// Whether the database [is small](is_small), and no other process has it open.
 pub fn is_small_and_idle(conn: &Connection) -> bool {
     let db = Path::new(conn.path().unwrap_or_default());
-    std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX)
-        && !LockWatch::new(db).is_in_use()
+    is_small(db, Some(conn)) && !LockWatch::new(db).is_in_use()
 }
 
 /// What to do with the journal mode when the job ends.
@@ -171,7 +186,7 @@ fn sets_wal_mode(migration: &Migration) -> bool {
 /// Refuses the switch while another program keeps `db` open, unless that is small and unused.
 /// It waits for that program with so much `patience`.
 pub fn check_can_return(db: &Path, patience: Duration, cancel: &AtomicBool) -> Result<(), DbError> {
-    let is_small = db::file_bytes(db) <= SMALL_BYTES_MAX;
+    let is_brief = db::file_bytes(db) <= SMALL_BYTES_MAX;
     let without_frameworks = |mut holders: Vec<u32>| {
         if !holders.is_empty() && SERVES_FRAMEWORK.load(Ordering::Relaxed) {
             let frameworks = db::holders::list_callers(db);
@@ -180,7 +195,7 @@ pub fn check_can_return(db: &Path, patience: Duration, cancel: &AtomicBool) -> R
         holders
     };
     let mut holders = without_frameworks(db::holders::list(db));
-    if holders.is_empty() || is_small && is_unused(db) {
+    if holders.is_empty() || is_brief && is_unused(db) {
         return Ok(());
     }
     let began = Instant::now();

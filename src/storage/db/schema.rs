@@ -3,11 +3,9 @@
 //!
 //! Nothing is cached: each query sees the schema of the connection's current transaction.
 
-use std::sync::atomic::AtomicI64;
-use std::sync::atomic::Ordering::Relaxed;
-
 use rusqlite::{Connection, Row, params_from_iter};
 
+use super::application::settings::Bookmark;
 use super::quote::{ident, text};
 use super::{DbError, Doing, Sql};
 use crate::text::name::SqlName;
@@ -37,11 +35,9 @@ pub fn absence_condition(name: &str) -> String {
     format!("NOT EXISTS (SELECT 1 FROM sqlite_master WHERE name = {})", text(name))
 }
 
-/// The definition of one of dotfill's tables. Every file asks for these many times, so a scan of the schema is the last
-/// resort: it first looks at the row that last had such a name, and then asks `SQLite` whether there is such a table.
+/// The definition of one of dotfill's tables. Every file asks for these many times, and `sqlite_schema` has no index. So the
+/// connection remembers the table's row, and scans only for a table that exists and is not in that row.
 pub fn own_definition(conn: &Connection, table: &str) -> Result<Option<String>, DbError> {
-    static LAST_ROWIDS: [AtomicI64; 256] = [const { AtomicI64::new(0) }; 256];
-    let last = &LAST_ROWIDS[usize::from(table.bytes().fold(0, u8::wrapping_add))];
     let find = |rows: &str, rowid: i64| {
         let sql = format!(
             "SELECT rowid, sql FROM main.sqlite_schema WHERE {rows} AND name = ?2 COLLATE NOCASE AND type = 'table' \
@@ -49,12 +45,19 @@ pub fn own_definition(conn: &Connection, table: &str) -> Result<Option<String>, 
         );
         conn.first(WHAT, &sql, (rowid, table), |row| <(i64, String)>::try_from(row))
     };
+    let bookmark = Bookmark::of_table(conn, table);
     // This query also makes `SQLite` notice a change of the schema by another connection.
-    let mut found = find("rowid = ?1", last.load(Relaxed))?;
+    let mut found = find("rowid = ?1", bookmark.rowid())?;
     if found.is_none() && conn.table_exists(Some("main"), table).doing(WHAT)? {
-        found = find("rowid >= ?1", i64::MIN)?.inspect(|(rowid, _)| last.store(*rowid, Relaxed));
+        found = find("rowid >= ?1", i64::MIN)?;
+        found.iter().try_for_each(|(rowid, _)| bookmark.move_to(*rowid))?;
     }
     Ok(found.map(|(_, sql)| sql))
+}
+
+/// The number of tables, indexes, views and triggers.
+pub fn count_objects(conn: &Connection) -> Result<u64, DbError> {
+    conn.value(WHAT, "SELECT count(*) FROM main.sqlite_schema", [])
 }
 
 /// Has `SQLite` parse the schema after an edit. Fails if a definition is malformed.

@@ -354,7 +354,10 @@ impl Ledger {
     }
 
     pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
-        Ok(Self::select(conn, "migration = ?1", Some(id))?.pop().map(|(_, ledger)| ledger))
+        // The table has no index, and the file that is asked for is usually among the newest.
+        Ok(Self::select(conn, "migration = ?1 ORDER BY n DESC LIMIT 1", Some(id))?
+            .pop()
+            .map(|(_, ledger)| ledger))
     }
 
     fn select(

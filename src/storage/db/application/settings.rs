@@ -1,7 +1,7 @@
 //! Settings of a connection that `rusqlite` does not offer.
 #![expect(unsafe_code, reason = "calls of SQLite's C interface on an open connection")]
 
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{CStr, CString, c_int, c_void};
 use std::ptr;
 
 use rusqlite::functions::FunctionFlags;
@@ -54,6 +54,33 @@ impl Choice {
     pub fn is_made(self, conn: &Connection) -> bool {
         // SAFETY: the handle is open.
         !unsafe { ffi::sqlite3_get_clientdata(conn.handle(), self.name().as_ptr()) }.is_null()
+    }
+}
+
+/// The row of `sqlite_schema` in which a connection has last found a table. The table may have left it since.
+pub(crate) struct Bookmark<'c> {
+    conn: &'c Connection,
+    name: CString,
+}
+
+impl<'c> Bookmark<'c> {
+    pub fn of_table(conn: &'c Connection, table: &str) -> Self {
+        Self { conn, name: CString::new(format!("dotfill.row_of.{table}")).unwrap_or_default() }
+    }
+
+    /// 0 until the table has been found.
+    pub fn rowid(&self) -> i64 {
+        // SAFETY: the handle is open.
+        let data = unsafe { ffi::sqlite3_get_clientdata(self.conn.handle(), self.name.as_ptr()) };
+        i64::try_from(data.addr()).unwrap_or(0)
+    }
+
+    pub fn move_to(&self, rowid: i64) -> Result<(), DbError> {
+        let data = ptr::without_provenance_mut(usize::try_from(rowid).unwrap_or(0));
+        // SAFETY: the handle is open. SQLite copies the name, and neither follows nor frees the pointer.
+        checked(unsafe {
+            ffi::sqlite3_set_clientdata(self.conn.handle(), self.name.as_ptr(), data, None)
+        })
     }
 }
 
