@@ -17,7 +17,7 @@ const NUMBER: &str = "UPDATE posts SET place = r.n FROM (SELECT id, row_number()
 #[derive(Debug)]
 pub struct Cost {
     pub read: u64,
-    written: u64,
+    pub written: u64,
 }
 
 /// The beginning of a statement with `x` from 1 to `rows` in the table `c`.
