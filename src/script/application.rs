@@ -1,18 +1,20 @@
 //! Judges a SQL file against the application's `SQLite`, by its statements and by the schema before
 //! and after it. The way in which the file runs only adds the tables that it copies.
 
+mod former;
 mod late_blobs;
 mod results;
 
 use rusqlite::Connection;
 
+pub(super) use self::former::FormerSchema;
 pub(super) use self::late_blobs::watch_late_blobs;
 use super::way::{Decision, Way};
 use crate::analyse::rehearse::{Step, place, refused};
 use crate::analyse::{Refusal, nested_json};
+use crate::db::application::Definition;
 use crate::db::application::entries::Written;
 use crate::db::application::values::{Parsed, Values};
-use crate::db::application::{Definition, SchemaChange};
 use crate::db::effects::TableWrites;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
@@ -32,17 +34,17 @@ use crate::text::name::SqlName;
 use crate::warning::{Concern, RunWarning};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
-/// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
+/// it. `scratch` has the schema that the steps leave, and `former` is the one that they find.
 pub(super) fn check(
     live: &Connection,
-    (before, scratch): (Vec<Definition>, &Connection),
+    (former, scratch): (FormerSchema, &Connection),
     migration: &Migration,
     (steps, decision): (&mut [Step], &Decision),
     options: &RunOptions,
 ) -> Result<()> {
-    let change = SchemaChange::read(scratch, before)?;
+    let (before, after) = former.compare_with(scratch)?;
     for step in steps.iter() {
-        if let Some(refusal) = misspelt_index_column(scratch, &change.after, step)? {
+        if let Some(refusal) = misspelt_index_column(scratch, &after, step)? {
             return Err(refused(migration, &step.statement, refusal));
         }
     }
@@ -55,15 +57,16 @@ pub(super) fn check(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
-    let schemas = Schemas::new(live, change, migration, steps, options)?;
+    let schemas = Schemas::new(live, (before, after), migration, steps, options)?;
     schemas.check_rows(live, migration, steps, (&copied, decisive), options)
 }
 
 /// The definitions before and after a file, with the mismatches that depend on no row. Each of those
 /// has the position of its step.
 pub(super) struct Schemas {
-    change: SchemaChange,
-    /// The positions of the new and changed definitions in the later one of [`SchemaChange::ends`].
+    before: Vec<Definition>,
+    after: Vec<Definition>,
+    /// The positions in `after` of the definitions that are new or changed.
     changed: Vec<usize>,
     unreadable: Vec<(usize, Mismatch)>,
     quoted: Vec<(usize, Mismatch)>,
@@ -73,26 +76,26 @@ pub(super) struct Schemas {
 impl Schemas {
     pub fn new(
         live: &Connection,
-        change: SchemaChange,
+        (before, after): (Vec<Definition>, Vec<Definition>),
         migration: &Migration,
         steps: &[Step],
         options: &RunOptions,
     ) -> Result<Self> {
         let application = application_of(live, migration, options)?;
-        let (former, later) = change.ends();
-        let unreadable = application.unreadable(former, later)?.into_iter();
+        let unreadable = application.unreadable(&before, &after)?.into_iter();
         Ok(Self {
             unreadable: unreadable.map(|(one, mismatch)| (author(steps, one), mismatch)).collect(),
-            quoted: quoted_json(&application, change.before().chain(later), steps),
-            changed: Definition::find_changed(former, later),
+            quoted: quoted_json(&application, before.iter().chain(&after), steps),
+            changed: Definition::find_changed(&before, &after),
             parsed: Parsed::default(),
-            change,
+            before,
+            after,
         })
     }
 
     /// The size of the definitions.
     pub fn text_bytes(&self) -> usize {
-        self.change.before().chain(self.change.ends().1).map(|one| one.sql.len()).sum()
+        self.before.iter().chain(&self.after).map(|one| one.sql.len()).sum()
     }
 
     /// Adds the mismatches that depend on the rows of `live`, and refuses or warns of all. The step
@@ -105,9 +108,9 @@ impl Schemas {
         (copied, decisive): (&[&str], usize),
         options: &RunOptions,
     ) -> Result<()> {
-        let (application, after) = (application_of(live, migration, options)?, &self.change.after);
-        let changed = self.changed.iter().map(|at| &self.change.ends().1[*at]);
-        let schema: Vec<&Definition> = self.change.before().chain(changed).collect();
+        let (application, after) = (application_of(live, migration, options)?, &self.after);
+        let changed = self.changed.iter().map(|at| &after[*at]);
+        let schema: Vec<&Definition> = self.before.iter().chain(changed).collect();
         let values = Values::new(
             live,
             application.versions(),

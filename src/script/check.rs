@@ -18,11 +18,11 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use super::application::FormerSchema;
 use super::in_place::{follow, own_fill};
 use super::review;
 use super::way::{Decision, Occasion, Pending};
 use crate::db::Doing;
-use crate::db::application::Definition;
 use crate::db::crdt::reader;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::schema::Objects;
@@ -257,7 +257,7 @@ fn judge_once(
         None => schema.insert(copy_schema_exactly(conn, &equipment)?),
     };
     listen(schema, Some(&options.cancel))?;
-    let before = Definition::all(schema)?;
+    let former = FormerSchema::read(schema, migration)?;
     let mut steps = rehearse(schema, migration, ledger.start(), options)?;
     crate::reversible::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = ids_of_folder(conn, options)?;
@@ -291,7 +291,7 @@ fn judge_once(
         super::in_place::unindexed::warn(conn, &mut steps, options)?;
     }
     super::way::check_long_locks(conn, migration, &mut steps, &decision, options)?;
-    super::application::check(conn, (before, schema), migration, (&mut steps, &decision), options)?;
+    super::application::check(conn, (former, schema), migration, (&mut steps, &decision), options)?;
     ledger.way = Some(decision.recorded());
     Ok((ledger, steps, decision))
 }

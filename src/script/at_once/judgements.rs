@@ -19,7 +19,7 @@ use crate::analyse::rehearse::{Step, copy_schema};
 use crate::application::Schemas;
 use crate::check::{check_assumed_keys, check_statements, continued};
 use crate::db::Sql;
-use crate::db::application::{Definition, SchemaChange};
+use crate::db::application::Definition;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::job::error::Result;
@@ -243,7 +243,7 @@ impl Verdict {
         let mut verdict = Self {
             schemas: Schemas::new(
                 conn,
-                SchemaChange::read(schema, before)?,
+                (before, Definition::all(schema)?),
                 migration,
                 &steps,
                 options,

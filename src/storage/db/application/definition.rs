@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use crate::db::effects::is_application_trigger;
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, items, spelling};
-use crate::db::{Affinity, DbError, Sql, each_row};
+use crate::db::{Affinity, DbError, Sql};
 
 /// Words that end the type of a column, or begin a constraint of the table.
 const CONSTRAINTS: &str =
@@ -26,13 +26,21 @@ pub struct Definition {
 
 impl Definition {
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
-        Ok(SchemaChange::read(conn, Vec::new())?.after)
+        let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL";
+        let mut all = conn.all("read the schema", sql, [], |row| {
+            let (kind, name, table, sql) = row.try_into()?;
+            Ok(Self { kind, name, table, sql })
+        })?;
+        all.retain(|one| is_application_trigger(&one.name));
+        Ok(all)
     }
 
     /// The positions in `after` of the definitions that `before` lacks.
     pub fn find_changed(before: &[Self], after: &[Self]) -> Vec<usize> {
-        let known: HashSet<&Self> = before.iter().collect();
-        (0..after.len()).filter(|at| !known.contains(&after[*at])).collect()
+        // Most files only append to the schema.
+        let same = before.iter().zip(after).take_while(|(old, new)| old == new).count();
+        let others: HashSet<&Self> = before[same..].iter().collect();
+        (same..after.len()).filter(|at| !others.contains(&after[*at])).collect()
     }
 
     pub fn is(&self, kind: &str, name: &str) -> bool {
@@ -42,50 +50,6 @@ impl Definition {
     /// `index "by_price"`.
     pub fn title(&self) -> String {
         format!("{} {}", self.kind, ident(&self.name))
-    }
-}
-
-/// The definitions before and after some statements. Most statements only append to the schema, so the common beginning of
-/// the two lists is held once.
-pub struct SchemaChange {
-    pub after: Vec<Definition>,
-    /// The length of the common beginning.
-    common: usize,
-    /// What followed it before.
-    former: Vec<Definition>,
-}
-
-impl SchemaChange {
-    /// Compares the present schema of `conn` with the one `before`.
-    pub fn read(conn: &Connection, mut before: Vec<Definition>) -> Result<Self, DbError> {
-        let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL";
-        let (mut common, mut others) = (0, Vec::new());
-        each_row(conn, ("read the schema", sql), [], &mut |row| {
-            // The text names the kind, the object and its table.
-            let text = row.get_ref(3)?;
-            let is_same =
-                |known: &Definition| text.as_bytes().is_ok_and(|text| text == known.sql.as_bytes());
-            if others.is_empty() && before.get(common).is_some_and(is_same) {
-                common += 1;
-            } else {
-                let (kind, name, table, sql) = row.try_into()?;
-                let definition = Definition { kind, name, table, sql };
-                others.extend(is_application_trigger(&definition.name).then_some(definition));
-            }
-            Ok(true)
-        })?;
-        let former = before.split_off(common);
-        before.append(&mut others);
-        Ok(Self { after: before, common, former })
-    }
-
-    pub fn before(&self) -> impl Iterator<Item = &Definition> {
-        self.after[..self.common].iter().chain(&self.former)
-    }
-
-    /// The definitions before and after, without their common beginning.
-    pub fn ends(&self) -> (&[Definition], &[Definition]) {
-        (&self.former, &self.after[self.common..])
     }
 }
 

@@ -55,7 +55,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-pub use self::definition::{Definition, SchemaChange};
+pub use self::definition::Definition;
 pub use self::version::{SqliteVersion, VersionRange};
 use super::{DbError, Doing, Sql, has_table};
 use crate::db::marker;
