@@ -1,11 +1,13 @@
 //! Judges a SQL file against the application's `SQLite`, by its statements and by the schema before
 //! and after it. The way in which the file runs only adds the tables that it copies.
 
+mod former;
 mod late_blobs;
 mod results;
 
 use rusqlite::Connection;
 
+pub(super) use self::former::FormerSchema;
 pub(super) use self::late_blobs::watch_late_blobs;
 use super::way::{Decision, Way};
 use crate::analyse::rehearse::{Step, place, refused};
@@ -32,15 +34,15 @@ use crate::text::name::SqlName;
 use crate::warning::{Concern, RunWarning};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
-/// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
+/// it. `scratch` has the schema that the steps leave, and `former` is the one that they find.
 pub(super) fn check(
     live: &Connection,
-    (before, scratch): (Vec<Definition>, &Connection),
+    (former, scratch): (FormerSchema, &Connection),
     migration: &Migration,
     (steps, decision): (&mut [Step], &Decision),
     options: &RunOptions,
 ) -> Result<()> {
-    let after = Definition::all(scratch)?;
+    let (before, after) = former.compare_with(scratch)?;
     for step in steps.iter() {
         if let Some(refusal) = misspelt_index_column(scratch, &after, step)? {
             return Err(refused(migration, &step.statement, refusal));
