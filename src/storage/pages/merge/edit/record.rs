@@ -123,7 +123,8 @@ impl Record {
             count += usize::from(kind.is_some());
             if kind.is_some() && field.given.is_none() {
                 continue;
-            } else if kinds_done < kind_at {
+            }
+            if kinds_done < kind_at {
                 self.kinds.extend_from_slice(header.get(kinds_done..kind_at)?);
                 self.body.extend_from_slice(former.get(body_done..value_at)?);
             }
