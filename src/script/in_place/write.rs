@@ -42,6 +42,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
 use crate::job::pace::{self, BatchKind};
 use crate::job::state::ChangeRow;
+use crate::pages::Edited;
 use crate::runner::Runner;
 use crate::runner::conflicts::left::shown;
 use crate::runner::conflicts::rules::{Frontier, Pass};
@@ -453,13 +454,7 @@ impl<'w> Writer<'w> {
                 let records = new.change_records_written - old.change_records_written;
                 runner.job.pace.count_records(records);
                 runner.job.pace.report_backlog(runner.drain.backlog);
-                let kind = if writes_pages {
-                    BatchKind::Edits(stored.edited)
-                } else if self.has_even_batches(runner) {
-                    BatchKind::Even
-                } else {
-                    BatchKind::Rows
-                };
+                let kind = self.batch_kind(runner, writes_pages.then_some(stored.edited));
                 let (batch, overhead) =
                     (pace::Batch::new(kind, stored.attempted), runner.drain.cost);
                 runner.job.pace.after_commit(done, pace::Batch { overhead, passed, ..batch });
@@ -479,6 +474,15 @@ impl<'w> Writer<'w> {
                 Ok(())
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// `edited` is `None` unless the transaction has written its rows as pages.
+    fn batch_kind(&self, runner: &Runner<'_, '_>, edited: Option<Edited>) -> BatchKind {
+        match edited {
+            Some(edited) => BatchKind::Edits(edited),
+            None if self.has_even_batches(runner) => BatchKind::Even,
+            None => BatchKind::Rows,
         }
     }
 

@@ -98,7 +98,9 @@ impl<'t> Affected<'t> {
             utf16::check_keys(slices.file(), conn, log, utf16::Keys::Logged)?;
             images.extend(log.first_images(conn, images_max)?);
         }
-        images.iter().for_each(|one| tables.unlogged.take(*one));
+        for image in &images {
+            tables.unlogged.take(*image);
+        }
         let are_spared = cutoffs::spare_written_rows(conn, slices, &images)?;
         let mut with_cells = TiVec::new();
         // A search leaves a temporary table until its snapshot ends. Any other connection may forbid or commit that.
