@@ -440,8 +440,9 @@ impl<'a> Session<'a> {
         if beats {
             self.has_timestamps = crsqlite::has_timestamps(&self.conn);
         }
-        let written = PagesWritten::of(&self.conn);
-        let before = written.now();
+        let by_sqlite = PagesWritten::of(&self.conn);
+        let count_written = || by_sqlite.now() + db::count_appended_frames();
+        let before = count_written();
         self.agent_start.wait();
         self.paced_gap.iter().for_each(Gap::finish);
         if self.has_seen_writer() {
@@ -515,7 +516,7 @@ impl<'a> Session<'a> {
             hold,
             waited,
             foreign_commits: if foreign { all_commits.saturating_sub(1).max(1) } else { 0 },
-            pages: written.now() - before,
+            pages: count_written() - before,
             stop: fence == Fence::StopRequested,
         })
     }

@@ -104,10 +104,10 @@ pub use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
-pub(crate) use vfs::{FilePages, overwrite_pages, rewrite_pages};
+pub(crate) use vfs::{FilePages, append_frames, overwrite_pages, rewrite_pages};
 pub use vfs::{
-    Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, holds_write_lock,
-    keep_checkpoint_lock, truncate_wal,
+    Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, count_appended_frames,
+    holds_write_lock, keep_checkpoint_lock, truncate_wal,
 };
 pub use vfs::{are_restarts_guarded, lacks_read_mark, pause_readers, pause_readers_briefly};
 pub use vfs::{begin_snapshot_at_commit, take_snapshot_of_commit};

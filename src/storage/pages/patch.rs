@@ -2,7 +2,7 @@
 //!
 //! A *patch* has finished pages with their numbers, and the hashes of the pages that it assumes to be unchanged.
 //! [`Pages`] collects a patch in memory, and the audits read it there, so neither step needs the write lock. Under the
-//! lock, dotfill only checks the hashes, and hands the pages to `SQLite`.
+//! lock, dotfill only checks the hashes, and appends the pages to the WAL as part of `SQLite`'s transaction.
 
 use std::collections::BTreeMap;
 
@@ -73,12 +73,19 @@ impl Patch {
         }
     }
 
-    /// Hands the pages to `SQLite`. Any SQL may follow in the transaction, but no rollback to an earlier savepoint. After an
-    /// error, the caller must roll back. A transaction that is larger than the connection's cache writes its pages twice.
+    /// Adds the pages to the open transaction. Any SQL may follow, but no rollback to an earlier savepoint. After an error,
+    /// the caller must roll back.
     pub(super) fn write(&self, pages: &Pages<'_>) -> Result<(), DbError> {
         let with_content = |page: u32| (page, self.get(page).expect("a page of the patch"));
-        let all: Vec<_> = self.starts.keys().copied().map(with_content).collect();
-        let cached = db::overwrite_pages(pages.conn, &all)?;
+        // Later statements are likely to write the header, the freelist and the pointer maps too. If those were frames
+        // already, SQLite would replace them, and sum all following frames again.
+        let is_shared = |(page, _): &(u32, &[u8])| *page == 1 || self.assumed.contains_key(page);
+        let (mut rest, own): (Vec<_>, Vec<_>) =
+            self.starts.keys().copied().map(with_content).partition(is_shared);
+        if !db::append_frames(pages.conn, &own)? {
+            rest.extend(own);
+        }
+        let cached = db::overwrite_pages(pages.conn, &rest)?;
         reload(pages.conn, &cached.into_iter().map(with_content).collect::<Vec<_>>())?;
 
         if let Some(count) = self.grows_to

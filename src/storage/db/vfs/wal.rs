@@ -73,6 +73,12 @@ impl WalMark {
         self.0.map(|words| words[SALT_WORDS.start])
     }
 
+    /// The bytes that each frame of this generation repeats.
+    pub(super) fn salt(self) -> Option<[u8; 8]> {
+        let [first, second] = *self.0?[SALT_WORDS].first_chunk()?;
+        [first, second].map(u32::to_ne_bytes).as_flattened().first_chunk().copied()
+    }
+
     /// Whether the WAL is known to end at this mark still. It takes no lock.
     pub fn is_current(self, conn: &Connection) -> bool {
         self.0.is_some() && self.0 == Self::take(conn).0
@@ -236,6 +242,40 @@ pub(super) fn may_have_frame(conn: &Connection, page: u32) -> Result<bool, c_int
     Ok(false)
 }
 
+/// Enters `frame`, which has `page` and is numbered from 0, in the index. Readers ignore it until a commit counts it.
+///
+/// # Safety
+/// `db` is an open database file with a writable WAL index. Its connection holds the write lock, and the frame before this one
+/// is the last of its transaction.
+pub(super) unsafe fn enter_frame(
+    db: *mut sqlite3_file,
+    frame: u32,
+    page: u32,
+) -> Result<(), c_int> {
+    let place = frame.checked_add(WORDS_BEFORE_FRAMES).ok_or(ffi::SQLITE_FULL)?;
+    let (number, at) = (place / REGION_FRAMES, place % REGION_FRAMES);
+    // SAFETY: see above.
+    let Region { pages, slots } = unsafe { map_or_add_region(db, number, true) }?;
+    if at == 0 {
+        for word in pages {
+            word.store(0, Ordering::Relaxed);
+        }
+        for slot in slots {
+            slot.store(0, Ordering::Relaxed);
+        }
+    }
+    let first = page.wrapping_mul(HASH_FACTOR) as usize;
+    let free = (0..HASH_SLOTS)
+        .map(|step| &slots[first.wrapping_add(step) % HASH_SLOTS])
+        .find(|slot| slot.load(Ordering::Relaxed) == 0);
+    let word = &pages[at as usize];
+    let free = free.filter(|_| word.load(Ordering::Relaxed) == 0).ok_or(ffi::SQLITE_CORRUPT)?;
+    let counted = u16::try_from(1 + if number == 0 { frame } else { at });
+    word.store(page, Ordering::Relaxed);
+    free.store(counted.map_err(|_| ffi::SQLITE_CORRUPT)?, Ordering::Relaxed);
+    Ok(())
+}
+
 /// If all frames count as copied, lowers that count by `frames`, at most to 0.
 ///
 /// # Safety
@@ -293,12 +333,29 @@ fn map_region(conn: &Connection, number: u32) -> Result<&Region, c_int> {
 /// # Safety
 /// `file` is a database file with methods, and stays open while the result is used.
 unsafe fn map_file_region<'f>(file: *mut sqlite3_file, number: u32) -> Result<&'f Region, c_int> {
+    // SAFETY: see above.
+    unsafe { map_or_add_region(file, number, false) }
+}
+
+/// # Safety
+/// See [`map_file_region`]. Only the holder of the write lock may say that the index `extends`.
+unsafe fn map_or_add_region<'f>(
+    file: *mut sqlite3_file,
+    number: u32,
+    extends: bool,
+) -> Result<&'f Region, c_int> {
     let mut region = null_mut::<c_void>();
     // SAFETY: a file in WAL mode has these methods. A region is aligned, and stays mapped while the connection is in
     // that mode. Other processes write these words atomically.
     unsafe {
         let map = (*(*file).pMethods).xShmMap.ok_or(ffi::SQLITE_IOERR_SHMMAP)?;
-        check(map(file, number.cast_signed(), INDEX_REGION_BYTES, 0, &raw mut region))?;
+        check(map(
+            file,
+            number.cast_signed(),
+            INDEX_REGION_BYTES,
+            extends.into(),
+            &raw mut region,
+        ))?;
         region.cast::<Region>().as_ref().ok_or(ffi::SQLITE_IOERR_SHMMAP)
     }
 }
