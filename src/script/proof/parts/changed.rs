@@ -56,6 +56,18 @@ pub(in crate::proof) struct Recall<'r> {
     pub snapshot: OverlayPages,
 }
 
+/// The pages of the proof's snapshot, which each thread reads through its own connection.
+struct SnapshotPages<'s> {
+    overlay: &'s db::Overlay,
+    live: &'s Connection,
+}
+
+impl PageSource for SnapshotPages<'_> {
+    fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        self.overlay.read_page_by(self.live, page, to)
+    }
+}
+
 /// The results of the parts that ran again.
 pub(in crate::proof) struct Repeated {
     pub digests: Digests,
@@ -215,11 +227,11 @@ impl Recall<'_> {
             })?;
             Ok::<_, DbError>(sums)
         };
-        let source = add_up(&mut self.snapshot.clone(), *root)?;
-        let stored = self.runner.readers.read(|conn| {
-            let snapshot = conn.unchecked_transaction().doing(WHAT)?;
-            let root = Object::existing(&snapshot, copy.stored_in)?.root();
-            Ok(add_up(&mut pages::pages_of(&snapshot)?, root)?)
+        let (source, stored) = self.runner.readers.read(|conn| {
+            let live = &conn.unchecked_transaction().doing(WHAT)?;
+            let stored_root = Object::existing(live, copy.stored_in)?.root();
+            let source = add_up(&mut SnapshotPages { overlay: &self.snapshot.0, live }, *root)?;
+            Ok((source, add_up(&mut pages::pages_of(live)?, stored_root)?))
         })?;
 
         let mut due: Vec<Range> = Vec::new();

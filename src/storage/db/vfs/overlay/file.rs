@@ -155,6 +155,13 @@ impl OverlayFile {
         self.base = None;
     }
 
+    /// Whether [`Self::read_page`] would take `page` from the file of the other database.
+    pub fn reads_from_file(&self, page: u64) -> bool {
+        !self.store.has(page)
+            && self.read_shared.is_none()
+            && self.base.as_ref().is_some_and(|(snapshot, _)| snapshot.is_in_file(page))
+    }
+
     pub fn read_page(&mut self, page: u64, to: &mut [u8]) -> Result<(), c_int> {
         if self.store.read(page, to)? {
             return Ok(());

@@ -24,6 +24,7 @@ pub use self::pieces::Piece;
 pub use self::snapshot::Snapshot;
 use self::store::PageStore;
 use super::nameless;
+use super::wal::read_file;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql};
 
@@ -89,6 +90,18 @@ impl Overlay {
     /// Reads a page as its connection has last committed it.
     pub fn read_page(&self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
         self.0.lock().read_page(page.into(), to).map_err(error).doing(WHAT)
+    }
+
+    /// As [`Self::read_page`], for several threads at once. Each passes its own connection to the other database, in a read
+    /// transaction that began after the snapshot. The snapshot's lock keeps the page as it is, whoever reads it.
+    pub fn read_page_by(&self, live: &Connection, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        let is_in_file = || self.0.lock().reads_from_file(page.into());
+        let offset = u64::from(page.saturating_sub(1)) * to.len() as u64;
+        // The second question finds out whether the snapshot has ended meanwhile.
+        let is_read = is_in_file()
+            && read_file(live, ffi::SQLITE_FCNTL_FILE_POINTER, to, offset).is_ok()
+            && is_in_file();
+        if is_read { Ok(()) } else { self.read_page(page, to) }
     }
 
     /// Replaces a page of a fork that has no connection yet.

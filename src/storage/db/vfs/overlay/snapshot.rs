@@ -51,6 +51,11 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Whether the database file has `page` as this snapshot sees it.
+    pub(super) fn is_in_file(&self, page: u64) -> bool {
+        (1..=self.pages).contains(&page) && !self.in_wal.contains_key(&page)
+    }
+
     /// Reads a whole page. The first has number 1.
     pub(super) fn read(&self, page: u64, to: &mut [u8]) -> Result<(), c_int> {
         match self.in_wal.get(&page) {
