@@ -34,8 +34,10 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::{Pass, RowStates};
 use crate::runner::reading::Reading;
 
-/// The number of rows in the first ranges.
+/// The number of rows in the first ranges. An own fill that edits pages begins with more, because it looks no rows up, and
+/// a statement must store a range of few leaves.
 const GRAIN_FIRST: u64 = 16;
+const GRAIN_FIRST_OF_EDITED_FILL: u64 = 512;
 /// The maximum number of rows in a range, instead of [`GRAIN_MAX`], if the statement calls the user's functions. It is
 /// smaller because a killed process loses the functions' results for all ranges in progress.
 const GRAIN_MAX_WITH_CALLS: u64 = 2000;
@@ -79,9 +81,10 @@ struct Walk<'w> {
     grain_max: u64,
     /// The number of rows in one transaction of the writer.
     batch_rows: AtomicU64,
-    /// The limit on the rows of a range that follows a range without proposals. It can exceed the size of a batch,
-    /// because such a range probably has little to write.
-    grain_max_empty: u64,
+    /// The limit on the rows of a range that need not fit into one batch. That is a range after one without proposals,
+    /// which probably has little to write, and any range of an own fill that edits pages, which has no undo block.
+    grain_max_unfitted: u64,
+    is_edited_fill: bool,
     was_empty: AtomicBool,
 }
 
@@ -166,7 +169,8 @@ impl Walk<'_> {
     fn grain(&self) -> u64 {
         let was_empty = self.was_empty.load(Ordering::Relaxed);
         let max = self.batch_rows.load(Ordering::Relaxed);
-        let max = if was_empty { max.max(self.grain_max_empty) } else { max };
+        let is_unfitted = was_empty || self.is_edited_fill;
+        let max = if is_unfitted { max.max(self.grain_max_unfitted) } else { max };
         let grain = self.grain.load(Ordering::Relaxed).min(self.grain_max);
         // For edits, choose a size that divides the transaction evenly, so that the writer need not split a range.
         let grain = if self.tree.is_some() { max / max.div_ceil(grain) } else { grain.min(max) };
@@ -196,6 +200,8 @@ pub(super) fn walk(
     let lacks_rowids = table.key_kind == KeyKind::Rowid
         && !table.has_every_rowid(runner.job.conn(), rows_total)?;
     let is_recounted = edits_every_row || tree.is_some() && lacks_rowids;
+    let is_edited_fill = tree.is_some() && writer.hashes.is_some();
+    let grain_first = if is_edited_fill { GRAIN_FIRST_OF_EDITED_FILL } else { GRAIN_FIRST };
     let walk = &Walk {
         batched,
         pass,
@@ -214,10 +220,11 @@ pub(super) fn walk(
         keeps_undo: runner.ledger.keeps_old_values(),
         supply,
         called_value: batched.query.called_value().filter(|_| is_utf8),
-        grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),
+        grain: supply.map_or(grain_first, |supply| supply.batches).into(),
         grain_max,
         batch_rows: writer.range_rows_max(runner, grain_max).into(),
-        grain_max_empty: if has_calls { 0 } else { writer.range_rows_max(runner, grain_max) },
+        grain_max_unfitted: if has_calls { 0 } else { writer.range_rows_max(runner, grain_max) },
+        is_edited_fill,
         was_empty: AtomicBool::new(false),
     };
     let cut: Cut<'_, Range> = &|hand_out| {
