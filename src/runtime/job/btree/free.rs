@@ -61,10 +61,18 @@ fn clears_pages(job: &Job<'_>) -> Result<bool, DbError> {
     Ok(job.conn().setting::<i64>("secure_delete")? == 1)
 }
 
-/// Frees nearly all pages of the b-tree of `owner`, if that is possible: `pages_max` at a time, or as many as one hold can clear.
+/// Also true with `auto_vacuum = FULL`, where the commit moves a page into each one that is freed.
+pub(super) fn writes_freed_pages(job: &Job<'_>) -> Result<bool, DbError> {
+    Ok(clears_pages(job)? || job.conn().setting::<i64>("auto_vacuum")? == 1)
+}
+
+/// Frees nearly all pages of the b-tree of `owner`, if that is possible. A step frees as many as one hold can clear. If they
+/// need no clearing, it frees `pages_max`, and up to [`TABLE_FACTOR`] times as many while the plans stay valid.
 pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
     let Some(_pinned) = pin_pages(job)? else { return Ok(()) };
     let clears = clears_pages(job)?;
+    let factor_max = if writes_freed_pages(job)? { 1 } else { TABLE_FACTOR };
+    let mut factor = 1;
     loop {
         job.turn_without_gap()?;
         let pages_max = if clears {
@@ -78,7 +86,8 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
         if job.session.schema_changed()? {
             return Err(RunError::SchemaChanged);
         }
-        let Some(mut pruning) = Helpers::of(job).plan(&snapshot, owner, pages_max)? else {
+        let planned = pages_max.saturating_mul(factor.try_into().unwrap_or(1));
+        let Some(mut pruning) = Helpers::of(job).plan(&snapshot, owner, planned)? else {
             return Ok(());
         };
         let bytes = pruning.prepare(&snapshot)?;
@@ -87,8 +96,10 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
             if let Some(written) = mark.pages_written(conn)
                 && pruning.apply(conn, &written)?
             {
+                factor = factor_max.min(4 * factor);
                 return Ok(true);
             }
+            factor = 1;
             let current = Pruning::plan(conn, owner, pages_max.div_ceil(LOCKED_DIVISOR))?;
             Ok(current.map_or(Ok(false), |current| current.apply(conn, &[]))?)
         });
@@ -112,9 +123,7 @@ pub(super) struct WholeTrees {
 impl WholeTrees {
     /// Plans for as many `objects` as take no longer under the lock than a `DROP` of `drop_pages`.
     pub fn plan(job: &mut Job<'_>, objects: &[Object], drop_pages: u64) -> Result<Self> {
-        // With `auto_vacuum = FULL`, the commit moves a page into each one that is freed.
-        let moves_pages = job.conn().setting::<i64>("auto_vacuum")? == 1;
-        let writes_pages = moves_pages || clears_pages(job)?;
+        let writes_pages = writes_freed_pages(job)?;
         let Some(pinned) = pin_pages(job)?.filter(|_| !writes_pages) else {
             return Ok(Self::default());
         };

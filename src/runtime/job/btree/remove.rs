@@ -12,7 +12,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::batch::{self, count_pages};
 use super::build::{NULL_INDEX_BYTES, NULL_INDEX_LOCK};
-use super::free::{WholeTrees, free_in_steps};
+use super::free::{WholeTrees, free_in_steps, writes_freed_pages};
 use super::holder::{Holder, Stage, has_orphans, remove_orphans};
 use super::late_nulls::may_have_got_null;
 use super::layout::{Field, Layout, close_imposters};
@@ -263,9 +263,7 @@ fn fit_one_drop<'n>(
 
 /// The pages that one transaction may drop now; `None` for any number.
 fn drop_pages_max(job: &Job<'_>) -> Result<Option<u64>, DbError> {
-    let conn = job.conn();
-    let writes_pages =
-        conn.setting::<i64>("secure_delete")? == 1 || conn.setting::<i64>("auto_vacuum")? == 1;
+    let (conn, writes_pages) = (job.conn(), writes_freed_pages(job)?);
     let is_watching = job.started.elapsed() < WATCH && db::used_bytes(conn)? > LARGE_DATABASE_BYTES;
     if !writes_pages && !is_watching && !job.pace.has_company() {
         return Ok(None);
