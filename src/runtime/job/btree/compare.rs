@@ -238,8 +238,9 @@ fn sum(
         let mut parts = parts;
         if let Expected::Table(entries, _) = expected {
             // The long parts begin first. The first range may be the whole table, and the others go to whichever
-            // thread is free.
-            parts.splice(1..1, reading.divide_indexes(&readers[0], readers.len() - 1, entries)?);
+            // thread is free. An index takes longer to read than its table, so all threads share it if they can.
+            let threads = readers.len() - usize::from(parts.len() < readers.len());
+            parts.splice(1..1, reading.divide_indexes(&readers[0], threads, entries)?);
         }
         share(readers, &parts, &|conn, part| match part {
             Part::Entries { at, offset, limit } => reading.read_entries(conn, *at, *offset, *limit),
