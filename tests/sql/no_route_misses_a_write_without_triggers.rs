@@ -144,6 +144,67 @@ fn an_online_index_has_the_entries_of_its_table() {
     }
 }
 
+/// Runs a file once for each of its commits. It makes the `unseen` write after that commit, and calls `undo` after the next.
+fn assert_at_each_commit(
+    new_scene: impl Fn() -> SqlFile,
+    unseen: &str,
+    undo: impl Fn(&Connection) -> String + Sync,
+    query: &str,
+) {
+    for moment in 1.. {
+        let (scene, mut turn, mut expected) = (new_scene(), 0, None);
+        run_beside(&scene, |conn| {
+            turn += 1;
+            if turn == moment {
+                conn.execute_batch(unseen).unwrap();
+            } else if turn == moment + 1 {
+                expected = Some(undo(conn));
+            }
+        })
+        .expect(unseen);
+        let Some(expected) = expected else { return assert!(moment > 4, "too few commits") };
+        assert_eq!(scene.read(query), expected, "after commit {moment}");
+    }
+}
+
+#[test]
+fn a_purge_keeps_a_row_that_has_matched_only_for_a_moment() {
+    let schema = format!(
+        "CREATE TABLE accounts (id INTEGER PRIMARY KEY, is_closed INT, name TEXT);
+         CREATE TABLE files (id INTEGER PRIMARY KEY, account INT);
+         {} INSERT INTO accounts SELECT x, x <= 200, 'a' || x FROM c;
+         INSERT INTO files SELECT id, id FROM accounts WHERE id <= 201",
+        rows(3000)
+    );
+    let sql = "DELETE FROM files WHERE EXISTS (SELECT 1 FROM accounts WHERE is_closed AND name = 'a' || account)";
+    let left = "SELECT coalesce(group_concat(id), 'none') FROM files";
+    let undo = |conn: &Connection| {
+        conn.execute_batch("UPDATE accounts SET is_closed = 0 WHERE id = 201").unwrap();
+        conn.query_row(&format!("{left} WHERE id = 201"), [], |row| row.get(0)).unwrap()
+    };
+    let unseen = "UPDATE accounts SET is_closed = 1 WHERE id = 201";
+    assert_at_each_commit(|| SqlFile::new(&schema, sql), unseen, undo, left);
+}
+
+#[test]
+fn an_online_index_has_no_entry_of_a_value_that_has_come_and_gone() {
+    let schema = format!(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, a, b); {} INSERT INTO t SELECT x, 'a' || x, zeroblob(200) FROM c",
+        rows(1000)
+    );
+    let new_scene = || {
+        let mut scene = SqlFile::new(&schema, "CREATE INDEX i ON t (a)");
+        scene.options.sql.online_indexes = true;
+        scene
+    };
+    let undo = |conn: &Connection| {
+        conn.execute_batch("UPDATE t SET a = 'a7' WHERE id = 7").unwrap();
+        "a7".to_owned()
+    };
+    let entries = "SELECT a FROM t INDEXED BY i WHERE a > '' AND +id = 7";
+    assert_at_each_commit(new_scene, "UPDATE t SET a = 'new' WHERE id = 7", undo, entries);
+}
+
 #[test]
 fn a_rebuild_that_continues_checks_its_earlier_rows_again() {
     let schema = format!(
