@@ -10,7 +10,7 @@
 //!   aborted transaction has left there.
 //! - The connection's cache has no page but the first when the frames are appended, so it cannot have an outdated one.
 //! - No interface returns the private header, so [`Wal`] repeats a struct of `SQLite`. It is used only with the version that
-//!   it was read from, and only if its pointers and its salt are as expected. Otherwise the caller writes the pages.
+//!   it was read from, and only if its pointers and its header are as expected. Otherwise the caller writes the pages.
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
@@ -26,6 +26,8 @@ use crate::db::{DbError, Doing};
 const WHAT: &str = "write a page";
 /// The version of `SQLite` whose `wal.c` the two structs below were compared with, without its patch level.
 const KNOWN_VERSION: c_int = 3054;
+/// The first word of the header of a WAL's index.
+const INDEX_VERSION: u32 = 3_007_000;
 /// Fewer pages save less time than the connection needs to fill its cache again.
 const PAGES_MIN: usize = 16;
 
@@ -43,7 +45,7 @@ pub fn count_appended_frames() -> u64 {
 struct Wal {
     vfs: *mut sqlite3_vfs,
     db_file: *mut sqlite3_file,
-    wal_file: *mut sqlite3_file,
+    log_file: *mut sqlite3_file,
     frames_for_hook: u32,
     size_limit: i64,
     region_count: c_int,
@@ -66,7 +68,9 @@ struct Wal {
 #[repr(C)]
 #[derive(Clone, Copy)]
 struct IndexHeader {
-    version_and_commits: [u32; 3],
+    version: u32,
+    unused: u32,
+    commits: u32,
     is_initialised: u8,
     has_big_endian_sums: u8,
     page_size: u16,
@@ -97,7 +101,7 @@ fn find_wal(conn: &Connection) -> Option<*mut Wal> {
     let db_file = main_file(conn)?;
     // SAFETY: our VFS has opened that file.
     let buffers = unsafe { &methods(db_file).buffers };
-    let wal_file = buffers.wal.get().filter(|_| {
+    let log_file = buffers.wal.get().filter(|_| {
         rusqlite::version_number() / 1000 == KNOWN_VERSION
             && buffers.has_shared_index.get()
             && conn.transaction_state(Some("main")) == Ok(TransactionState::Write)
@@ -105,8 +109,8 @@ fn find_wal(conn: &Connection) -> Option<*mut Wal> {
     })?;
     // SAFETY: compile options only add fields to that struct, so these bytes are part of it. They were zeroed at first.
     unsafe {
-        let wal = wal_file.cast::<Wal>().sub(1);
-        let is_known = ((*wal).db_file, (*wal).wal_file) == (db_file, wal_file);
+        let wal = log_file.cast::<Wal>().sub(1);
+        let is_known = ((*wal).db_file, (*wal).log_file) == (db_file, log_file);
         (is_known && ((*wal).has_write_lock, (*wal).is_exclusive) == (1, 0)).then_some(wal)
     }
 }
@@ -118,10 +122,10 @@ fn find_wal(conn: &Connection) -> Option<*mut Wal> {
 unsafe fn append(wal: *mut Wal, committed: WalMark, pages: &[(u32, &[u8])]) -> Result<bool, c_int> {
     // SAFETY: see above. Neither the VFS nor the index uses that struct.
     unsafe {
-        let Wal { db_file, wal_file, page_bytes, read_mark, header, .. } = *wal;
+        let Wal { db_file, log_file, page_bytes, read_mark, header, .. } = *wal;
         let page_bytes = page_bytes as usize;
         let is_ready = read_mark > 0
-            && committed.salt() == Some(header.salt)
+            && (header.version, Some(header.commits)) == (INDEX_VERSION, committed.commits())
             && committed.pages().is_some_and(|frames| frames < header.frames.into())
             && (header.has_big_endian_sums != 0) == cfg!(target_endian = "big")
             && pages.iter().all(|(page, bytes)| *page > 1 && bytes.len() == page_bytes);
@@ -131,7 +135,7 @@ unsafe fn append(wal: *mut Wal, committed: WalMark, pages: &[(u32, &[u8])]) -> R
 
         let write = |bytes: &[u8], offset: i64| {
             let length = c_int::try_from(bytes.len()).map_err(|_| ffi::SQLITE_IOERR_WRITE)?;
-            check(super::write(wal_file, bytes.as_ptr().cast(), length, offset))
+            check(super::write(log_file, bytes.as_ptr().cast(), length, offset))
         };
         let mut sum = header.last_sum;
         for ((page, bytes), frame) in pages.iter().zip(header.frames..) {

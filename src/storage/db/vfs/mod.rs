@@ -4,7 +4,7 @@
 //! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged,
 //! except for [`restart_lock`], and after [`keep_checkpoint_lock`], [`guard_restarts`] and [`pause_readers`].
 //! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
-//! [`written`]. Temporary files are [`nameless`].
+//! [`written`]. Temporary files are [`nameless`]. [`frames`] appends finished pages to the WAL.
 //!
 //! # Invariants
 //! - The write of a commit frame returns only after everything before it is written, and reports its error.

@@ -73,12 +73,6 @@ impl WalMark {
         self.0.map(|words| words[SALT_WORDS.start])
     }
 
-    /// The bytes that each frame of this generation repeats.
-    pub(super) fn salt(self) -> Option<[u8; 8]> {
-        let [first, second] = *self.0?[SALT_WORDS].first_chunk()?;
-        [first, second].map(u32::to_ne_bytes).as_flattened().first_chunk().copied()
-    }
-
     /// Whether the WAL is known to end at this mark still. It takes no lock.
     pub fn is_current(self, conn: &Connection) -> bool {
         self.0.is_some() && self.0 == Self::take(conn).0
