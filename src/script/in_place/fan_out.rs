@@ -75,6 +75,14 @@ pub(super) fn share_of(limit: Limit) -> Duration {
     limit.time() / 4
 }
 
+/// Whether a row of `step` may make `SQLite` write or check other rows.
+fn fans_out(step: &Step) -> bool {
+    step.batched().is_some_and(|batched| {
+        let effects = &batched.effects;
+        effects.direct.len() > 1 || !effects.triggers.is_empty() || batched.defers_foreign_keys
+    })
+}
+
 /// Watches the transactions of a running statement.
 #[derive(Default)]
 pub(super) struct Watch {
@@ -85,11 +93,7 @@ pub(super) struct Watch {
 impl Watch {
     /// The time after which a transaction of `step` is rolled back.
     pub fn limit(runner: &Runner<'_, '_>, step: &Step) -> Limit {
-        let fans_out = step.batched().is_some_and(|batched| {
-            let effects = &batched.effects;
-            effects.direct.len() > 1 || !effects.triggers.is_empty() || batched.defers_foreign_keys
-        });
-        if fans_out { limit_of_batch(runner) } else { Limit::None }
+        if fans_out(step) { limit_of_batch(runner) } else { Limit::None }
     }
 
     /// After a transaction that has reached that time. The caller tries again with a single row.
@@ -118,7 +122,8 @@ impl Watch {
         self.overruns = 0;
         let is_long =
             dependent >= ROWS_MIN.into() && hold > runner.job.options.sql.statement_lock();
-        if is_long && !std::mem::replace(&mut self.has_warned, true) {
+        // `dependent` also counts the rows of dotfill's own tables, of which a bulk writer causes many.
+        if is_long && fans_out(step) && !std::mem::replace(&mut self.has_warned, true) {
             runner.job.monitor.warn(&format!(
                 "{}: cascades and triggers wrote {dependent} rows in one transaction, which blocked \
                  writers for {} ms; an explicit --max-lock refuses that",

@@ -18,6 +18,9 @@ const PERIOD_MIN: Duration = Duration::from_secs(4);
 const VAIN_PERIODS_MAX: u32 = 3;
 /// To count as progress, the remaining work must shrink by one row for every this many writes of the application.
 const WRITES_PER_GAIN: u64 = 10;
+/// The same if only the recorded writes have become fewer. Beside a bulk writer, their number rises and falls by thousands
+/// although the fill gains nothing.
+const WRITES_PER_DRAINED_NOTE: u64 = 3;
 
 pub(crate) struct Lag {
     table_rows: u64,
@@ -29,10 +32,26 @@ pub(crate) struct Lag {
     vain_periods: u32,
 }
 
+/// What is left to process: rows, and the triggers' records of the application's writes.
+#[derive(Clone, Copy)]
+struct Work {
+    rows: u64,
+    notes: u64,
+}
+
+impl Work {
+    /// Whether it has shrunk enough since it was `before`, given that the application has made so many `writes`.
+    fn has_shrunk(self, before: Self, writes: u64) -> bool {
+        let gain = (before.rows + before.notes).saturating_sub(self.rows + self.notes);
+        let in_rows = before.rows.saturating_sub(self.rows).min(gain);
+        in_rows * WRITES_PER_GAIN >= writes || gain * WRITES_PER_DRAINED_NOTE >= writes
+    }
+}
+
 #[derive(Default)]
 struct Period {
-    /// The number of rows and recorded writes that were left to process after the period's first transaction.
-    work: Option<u64>,
+    /// What was left after the period's first transaction.
+    work: Option<Work>,
     time: Duration,
     writes: u64,
     transactions: u64,
@@ -54,7 +73,7 @@ impl Runner<'_, '_> {
         let took = took.saturating_sub(paused.saturating_sub(lag.paused));
         lag.paused = paused;
         let (id, notes, before) = (self.job.id(), self.drain.backlog, lag.vain_periods);
-        lag.note(took, notes.taken, lag.rows_left + notes.left, is_behind);
+        lag.note(took, notes.taken, Work { rows: lag.rows_left, notes: notes.left }, is_behind);
         let cause = "the application writes rows faster than the new columns are filled";
         if lag.vain_periods == VAIN_PERIODS_MAX {
             let problem = format!(
@@ -88,16 +107,16 @@ impl Lag {
         }
     }
 
-    fn note(&mut self, took: Duration, writes: u64, work: u64, is_behind: bool) {
+    fn note(&mut self, took: Duration, writes: u64, work: Work, is_behind: bool) {
         let period = &mut self.period;
-        let gain = period.work.get_or_insert(work).saturating_sub(work);
+        let before = *period.work.get_or_insert(work);
         period.time += took;
         period.writes += writes;
         period.transactions += 1;
         period.behind += u64::from(is_behind);
         if period.time >= if 4 * period.writes >= self.table_rows { PERIOD_MIN } else { PERIOD } {
             let is_vain =
-                4 * period.behind >= period.transactions && gain * WRITES_PER_GAIN < period.writes;
+                4 * period.behind >= period.transactions && !work.has_shrunk(before, period.writes);
             self.vain_periods = if is_vain { self.vain_periods + 1 } else { 0 };
             self.period = Period { work: Some(work), ..Period::default() };
         }
@@ -110,7 +129,7 @@ mod tests {
 
     /// Simulates the fill of a large table, with one transaction and 1,000 writes per second. `work` gives the
     /// remaining work for each second. Returns the second in which the fill gives up, if it does.
-    fn find_end(is_behind: impl Fn(u64) -> bool, work: impl Fn(u64) -> u64) -> Option<u64> {
+    fn find_end(is_behind: impl Fn(u64) -> bool, work: impl Fn(u64) -> Work) -> Option<u64> {
         let mut lag = Lag::new(1_000_000);
         (1..100).find(|second| {
             lag.note(Duration::from_secs(1), 1000, work(*second), is_behind(*second));
@@ -120,11 +139,15 @@ mod tests {
 
     #[test]
     fn only_a_lasting_lack_of_gain_ends_the_fill() {
-        assert_eq!(find_end(|_| true, |second| 5000 + second), Some(30));
-        assert_eq!(find_end(|second| second % 3 == 0, |_| 5000), Some(30));
-        assert_eq!(find_end(|_| true, |second| 5000 - second), Some(30));
-        assert_eq!(find_end(|_| false, |second| 5000 - second), None);
-        let after_burst = |second| if second < 5 { 10 } else { 500_000 - 1000 * second };
+        let (rows, notes) = (|rows| Work { rows, notes: 0 }, |notes| Work { rows: 5000, notes });
+        assert_eq!(find_end(|_| true, |second| rows(5000 + second)), Some(30));
+        assert_eq!(find_end(|second| second % 3 == 0, |_| rows(5000)), Some(30));
+        assert_eq!(find_end(|_| true, |second| rows(5000 - second)), Some(30));
+        assert_eq!(find_end(|_| false, |second| rows(5000 - second)), None);
+        assert_eq!(find_end(|_| true, |second| rows(500_000 - 200 * second)), None);
+        let after_burst = |second| notes(if second < 5 { 10 } else { 500_000 - 1000 * second });
         assert_eq!(find_end(|_| true, after_burst), None);
+        let rising_and_falling = |second| notes(if second % 20 == 10 { 2000 } else { 0 });
+        assert_eq!(find_end(|_| true, rising_and_falling), Some(30));
     }
 }
