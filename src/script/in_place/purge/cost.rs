@@ -24,6 +24,8 @@ pub(super) const STEPS_PER_DELETE: u64 = 100;
 /// The deletes of a batch take at most about so many times as long as its other statements. One delete can take a whole
 /// scan too, if a foreign key has no index.
 const DELETING_FACTOR: u128 = 4;
+/// Deletes are negligible if the other statements of their batch take this many times as long.
+const NEGLIGIBLE_FACTOR: u32 = 16;
 /// A table with fewer rows needs no index.
 const SCANNED_ROWS_MAX: u64 = 2000;
 
@@ -39,13 +41,15 @@ pub(super) struct Floor {
     pub keys: usize,
     /// The instructions of the scan.
     fixed_steps: u64,
+    /// Whether the last batch would have taken about as long with several times as many keys.
+    pub is_all_scan: bool,
 }
 
 impl Floor {
     /// Learns from statements that have taken `steps` instructions for so many `keys`.
     pub fn learn(&mut self, keys: usize, steps: u64) {
         if self.keys == 0 && !is_costly(steps, keys) || steps < STEPS_FREE {
-            self.keys = 0;
+            *self = Self::default();
             return;
         }
         let is_first = self.keys == 0;
@@ -65,6 +69,7 @@ impl Floor {
         let most =
             keys as u128 * DELETING_FACTOR * searching.as_nanos() / deleting.as_nanos().max(1);
         self.keys = self.keys.min(usize::try_from(most).unwrap_or(usize::MAX).max(1));
+        self.is_all_scan = self.keys > keys && deleting * NEGLIGIBLE_FACTOR < searching;
     }
 }
 
@@ -149,4 +154,22 @@ fn count_scans(conn: &Connection, queries: &[String]) -> usize {
     };
     let plans = queries.iter().flat_map(|sql| query_plan(conn, sql, []));
     plans.flatten().filter(|step| is_scan(&step.text)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_is_all_scan_only_if_neither_its_search_nor_its_deletes_grow_with_its_keys() {
+        for (steps, deleting_ms, is_all_scan) in
+            [(1_000_000, 1, true), (2_000_000, 1, false), (1_000_000, 100, false)]
+        {
+            let mut floor = Floor::default();
+            floor.learn(1, 1_000_000);
+            floor.learn(2, steps);
+            floor.limit(2, Duration::from_millis(500), Duration::from_millis(deleting_ms));
+            assert_eq!(floor.is_all_scan, is_all_scan, "{steps} steps, {deleting_ms} ms");
+        }
+    }
 }

@@ -469,7 +469,13 @@ impl<'s> Sweeper<'s> {
         self.queue.done = self.queue.done_after(keys);
         self.work.verdicts.debt = self.work.verdicts.debt.saturating_sub(hold);
         self.suspects = self.suspects.saturating_mul(2);
-        self.ceiling = self.ceiling.saturating_add(self.ceiling / 16 + 1);
+        // A scan that takes nearly the whole limit exceeds it now and then, however few keys its batch has.
+        let growth = if self.work.floor.is_all_scan {
+            self.ceiling.saturating_mul(3)
+        } else {
+            self.ceiling / 16
+        };
+        self.ceiling = self.ceiling.saturating_add(growth).saturating_add(1);
         self.overruns = 0;
     }
 
