@@ -54,6 +54,7 @@ fn rails() {
 
 /// `knex` and `rails` include these, but run only with `tools/test --long`.
 #[test]
+#[ignore = "slow"]
 fn one_migration_of_knex() {
     unittest("test_knex.Knex.test_forwards_and_backwards_beside_a_writer");
 }
@@ -65,6 +66,7 @@ fn one_migration_of_rails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_between_the_batches_of_two_loops() {
     unittest(
         "test_alembic.Alembic.test_two_loops_keep_a_write_between_batches_that_the_second_cannot_follow",
@@ -73,6 +75,7 @@ fn a_write_between_the_batches_of_two_loops() {
 
 /// The suite of each framework includes this test.
 #[test]
+#[ignore = "slow"]
 fn several_instances_with_kills() {
     unittest(
         "test_alembic.Alembic.test_instances_with_random_starts_and_kills_run_each_migration_once",

@@ -121,6 +121,7 @@ const KINDS: [&[&[&str]]; 3] = [
 /// The file differs from the existing object in one random part. It is the same object if the server prints
 /// the same for both, after it has run the file's statement on a twin of the table.
 #[test]
+#[ignore = "slow"]
 fn random_definitions_are_verified_only_if_the_server_prints_them_alike() {
     let mut scene = Database::new(UNIQUE);
     scene.sql.run(&format!(

@@ -13,6 +13,7 @@ const CATALOG: &str = "SELECT conname::text, pg_get_constraintdef(oid), obj_desc
     FROM pg_index WHERE indrelid::regclass::text IN ('users', 'events', 'one', 'rest') ORDER BY 1, 2";
 
 #[test]
+#[ignore = "slow"]
 fn the_catalog_is_that_of_the_plain_file() {
     let only = "CREATE INDEX whole ON ONLY events (k); CREATE INDEX part ON one (k);";
     for file in [

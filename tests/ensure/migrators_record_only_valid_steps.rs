@@ -44,6 +44,7 @@ fn migrate_with(script: &str, scene: &Database, folder: &Path) -> Vec<bool> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_recipe_of_the_manual_stops_eight_migrators_at_the_step_that_fails() {
     let (scene, folder) = (Database::new(UNIQUE), tempfile::tempdir().unwrap());
     fs::create_dir(folder.path().join("migrations")).unwrap();

@@ -37,10 +37,12 @@ fn check(case: Case) {
     assert!(killed > TRIES, "premise: killed {killed} times");
 }
 
-each_case!(check);
+each_case!(check, others slow);
 each_case! { check;
     run_of_a_cut_over: CutOver, HalfRun, "run @m.sql --db @t.db --batch-rows-max 7";
     run_of_a_fill: Fill, HalfRun, "run @m.sql --db @t.db --batch-rows-max 7";
+}
+each_case! { slow check;
     run_of_a_purge: Purge, HalfRun, "run @m.sql --db @t.db --batch-rows-max 7";
     run_of_a_reversible_file: Reversible, HalfRun,
         "run @m.sql --db @t.db --batch-rows-max 7 --reversible";

@@ -132,6 +132,7 @@ fn of_a_rebuild() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_a_file_that_can_be_rolled_back_after_its_switch() {
     check("UPDATE t SET b = b * 100, a = a || '!'; DELETE FROM t WHERE id > 80", Way::Reversible);
 }

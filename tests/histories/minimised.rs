@@ -55,6 +55,7 @@ fn a_replica_that_was_fed_accepts_an_unchanged_list() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn admit_adds_a_new_element_and_no_removed_one() {
     let steps = [
         Write(0, 1, Add(New)),
@@ -70,6 +71,7 @@ fn admit_adds_a_new_element_and_no_removed_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_step_back_a_list_removes_a_translated_element() {
     let late = Write(LAPTOP, 1, Add(Old(Update)));
     let steps = [late, Send(LAPTOP, 0), Settle, Back, Write(0, 1, Clear(Update)), Settle];

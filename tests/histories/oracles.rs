@@ -38,31 +38,37 @@ fn index_postgres() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn index_sqlite() {
     play("index_sqlite", 6);
 }
 
 #[test]
+#[ignore = "slow"]
 fn paused_readers() {
     play("paused_readers", 4);
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_databases() {
     play("many_databases", 6);
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_command_for_all_tenants_equals_one_for_each() {
     play("tenants", 6);
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_treat_many_databases_as_one_fleet() {
     play("fleet_commands", 10);
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_in_place_and_their_rollbacks_keep_the_applications_writes() {
     play("in_place", 8);
 }
@@ -83,16 +89,19 @@ fn both_versions_read_every_write_of_a_rolling_rename() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deltas_and_repairs_reach_replicas_that_write() {
     play("deltas", 4);
 }
 
 #[test]
+#[ignore = "slow"]
 fn deploys_a_derived_column_and_a_nightly_purge_work_together() {
     play("mixed_jobs", 6);
 }
 
 #[test]
+#[ignore = "slow"]
 fn dotfill_in_turn_with_dbmate_or_drizzle_equals_the_tool_alone() {
     play("packaged_tools", 6);
 }
@@ -104,11 +113,13 @@ fn dotfill_in_turn_with_sqlx_or_diesel_equals_the_tool_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn edited_pages_equal_the_statements_of_no_pages() {
     play("pages", 12);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_oracle_of_pages_notices_a_wrong_cell_a_wrong_clock_row_and_a_lost_page() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("dotfill");

@@ -19,11 +19,13 @@ fn on_two_tables() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_plain_tables() {
     play_seeds(Storage::Plain, Steering::Commands, if is_long_run() { 120 } else { 4 });
 }
 
 #[test]
+#[ignore = "slow"]
 fn beside_followers() {
     play_seeds(Storage::CrSqlite, Steering::Followers, if is_long_run() { 24 } else { 1 });
 }

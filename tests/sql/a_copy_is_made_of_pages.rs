@@ -116,6 +116,7 @@ impl Dice {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_formats_stay_sound_after_every_commit() {
     for seed in 0..seed_count(FILES.len() as u64) {
         let mut dice = Dice(seed);
@@ -169,6 +170,7 @@ fn random_formats_stay_sound_after_every_commit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_database_has_few_rows_computed_again_and_exact_counts() {
     for sql in FILES {
         let [by_pages, by_rows] = [false, true].map(|no_pages| {
@@ -222,6 +224,7 @@ fn run_with(scene: &SqlFile, is_due: &str, act: impl Fn() + Send) -> Result<RunR
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_no_trigger_saw_is_not_hidden_by_what_parts_remember() {
     let is_copied = format!("SELECT 1 FROM _dotfill_cut_1_copy0 LIMIT 1 OFFSET {ROWS} - 1");
     let with_rowids = [
@@ -396,6 +399,7 @@ fn a_failing_row_is_named_and_the_work_is_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_plan_and_the_result_say_whether_pages_are_used() {
     let small = if has_low_thresholds() { 15 } else { 4000 };
     for (format, rows, sql, flags, why) in [

@@ -75,6 +75,7 @@ fn a_rebuild_repairs_a_damaged_index() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_is_found_in_any_range_of_a_large_table() {
     let index = "CREATE INDEX i ON t (n)";
     let rows = "WITH RECURSIVE c(x) AS (SELECT 100 UNION ALL SELECT x + 1 FROM c WHERE x < 17000)

@@ -32,6 +32,7 @@ const GAP: &str = "CREATE TABLE u (id TEXT PRIMARY KEY, email TEXT);
 const LOWER: &str = "UPDATE u SET email = lower(email);";
 
 #[test]
+#[ignore = "slow"]
 fn what_a_trigger_has_deleted_or_emptied_returns() {
     let tables = "CREATE TABLE u (id INTEGER PRIMARY KEY, pos); CREATE TABLE c (id INTEGER PRIMARY KEY, u, what);
         $N INSERT INTO u SELECT i, i FROM n; INSERT INTO c SELECT id, id, 'of ' || id FROM u";

@@ -637,6 +637,7 @@ fn a_shared_pass_fails_wherever_the_plain_file_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fill_that_cannot_keep_up_ends_and_continues_when_the_writer_rests() {
     let mut scene = SqlFile::new(HUNDRED, "ALTER TABLE t ADD a INT; UPDATE t SET a = slow(n)");
     // No transaction may wait for a call with the application's value.

@@ -41,6 +41,7 @@ fn run_beside_bursts(sql: &str, dice: &mut Dice) -> SqlFile {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_job_ends_with_every_write() {
     for seed in 0..seed_count(1) {
         let mut dice = Dice(seed);

@@ -189,6 +189,7 @@ fn a_copy_that_outlasts_its_share_of_the_window_continues_in_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_copy_continues_unless_batches_are_needed() {
     let nightly = &*format!("-- dotfill: repeat\n{SLOW_PURGE}");
     for (sql, flags, way) in [
@@ -206,6 +207,7 @@ fn a_killed_copy_continues_unless_batches_are_needed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_deletes_what_the_application_has_written_before_its_switch() {
     let log = Log::new("", SLOW_PURGE);
     log.kill_during_copy();

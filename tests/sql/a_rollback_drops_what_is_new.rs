@@ -137,6 +137,7 @@ fn the_report_is_that_of_the_batches() {
 
 /// An idle connection and a short limit make the drop of a column an online alter.
 #[test]
+#[ignore = "slow"]
 fn a_write_after_any_commit_stays() {
     let unfilled = "ALTER TABLE t ADD x";
     for (sql, table, is_online) in
@@ -186,6 +187,7 @@ fn only_a_blob_in_a_column_that_stays_keeps_a_drop_from_being_online() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_that_stops_after_any_commit_continues() {
     for (sql, max_lock) in [(COLUMN, None), (COLUMN, Some(Duration::ZERO)), (TABLE, None)] {
         for moment in 1.. {

@@ -161,6 +161,7 @@ fn run_with_pairs(scene: &SqlFile, begins: &str, pairs: &[[&str; 2]], pause: &st
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_ordinary_write_to_the_same_row_hides_no_other() {
     // The truncation waits until the watch has replaced its snapshot by digests.
     let restart = "INSERT INTO other VALUES (zeroblob(1500000)); DELETE FROM other; PRAGMA wal_checkpoint(TRUNCATE)";

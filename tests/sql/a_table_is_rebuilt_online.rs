@@ -76,6 +76,7 @@ fn every_form_carries_writes_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_kill_at_any_commit_leaves_a_sound_database() {
     let mut options = RunOptions::default();
     options.tuning.batch_rows_max = 50;

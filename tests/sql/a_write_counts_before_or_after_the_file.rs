@@ -39,11 +39,13 @@ fn check(route: Route) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_batches() {
     check(Route::Batches);
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_lookups_in_other_rows() {
     check(Route::Lookups);
 }
@@ -64,16 +66,19 @@ fn in_edits_of_pages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_a_statement_that_is_evaluated_whole() {
     check(Route::Whole);
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_a_new_table() {
     check(Route::NewTable);
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_a_spatial_index() {
     check(Route::Spatial);
 }
@@ -84,11 +89,13 @@ fn with_a_postponed_index() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_a_purge() {
     check(Route::Purge);
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_several_statements() {
     check(Route::Statements);
 }

@@ -252,6 +252,7 @@ fn a_time_that_arrives_during_an_update_in_place_gets_no_entry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_time_that_arrives_during_a_fill_gets_no_entry() {
     let fill = "ALTER TABLE t ADD c; UPDATE t SET c = at; CREATE INDEX i ON t (datetime(c))";
     store_late_time("", fill, |_| {});

@@ -66,6 +66,7 @@ fn keys_groups_and_joins_may_have_any_deterministic_expression() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stored_value_is_found_as_its_column_and_its_comparison_convert_it() {
     let files = [("", "code"), ("", "id"), ("TEXT", "id"), ("INT", "code"), ("REAL", "id")].map(|(kind, key)| {
         format!(

@@ -166,7 +166,7 @@ fn a_former_table_is_freed_without_being_written() {
         let schema = format!(
             "CREATE TABLE t ({key}, a, b) {end}; CREATE INDEX t_b ON t (b);
              {} INSERT INTO t SELECT x, x, iif(x % 50, zeroblob(iif(x % 9, 200, 9000)), NULL) FROM n",
-            numbers(8000)
+            numbers(24_000)
         );
         let [by_pages, by_rows] = [false, true].map(|no_pages| {
             let mut scene = SqlFile::new(&schema, "PRAGMA secure_delete = OFF; DROP TABLE t");

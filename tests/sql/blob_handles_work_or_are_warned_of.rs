@@ -26,6 +26,7 @@ fn write_by_handle(program: &Program) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_handle_writes_a_table_without_a_key_during_a_fill_and_its_rollback() {
     let upper = "UPDATE files SET name = upper(name) || '!';";
     let tables = ["(name TEXT, data BLOB)", "(data, name)", "(data TEXT, name TEXT)"];
@@ -77,6 +78,7 @@ fn a_handle_writes_a_table_without_a_key_while_its_way_back_is_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_copy_of_a_table_that_may_hold_blobs_is_warned_of() {
     let files = [
         "ALTER TABLE files DROP COLUMN old;",

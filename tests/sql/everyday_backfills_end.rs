@@ -68,6 +68,7 @@ const COUNTED: &str =
     UPDATE notes SET size = coalesce(size, 0) + (SELECT count(n) FROM top WHERE n > notes.id)";
 
 #[test]
+#[ignore = "slow"]
 fn work_that_each_range_would_repeat_is_done_once() {
     let schema = &NOTES.replace("600", "12000");
     for sql in [

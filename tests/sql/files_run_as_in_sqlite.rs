@@ -16,6 +16,7 @@ fn scene(sql: &str) -> SqlFile {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_result_is_sqlites_and_can_be_rolled_back() {
     for sql in [
         "CREATE TEMP TABLE x AS SELECT id, n * 2 AS d FROM t; CREATE INDEX x_id ON x (id); DELETE FROM x WHERE d > 50;

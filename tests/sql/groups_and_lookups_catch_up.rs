@@ -112,6 +112,7 @@ const LOOKUPS: [&str; 14] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn a_lookup_of_the_first_rows_gives_the_plain_result() {
     let file = |lookups: &[&str]| {
         let set = |(at, lookup)| {

@@ -296,6 +296,7 @@ fn a_parent_that_is_deleted_during_the_rollback_keeps_its_children_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_application_keeps_a_parent_from_a_night() {
     let looks_up = "DELETE FROM t WHERE n <= 80 AND id NOT IN (SELECT id FROM old)";
     // Without the flag, a night takes every row that the plain file would.

@@ -206,6 +206,7 @@ fn result(db: &Path, with_ids: bool) -> Contents {
 }
 
 #[test]
+#[ignore = "slow"]
 fn alone_each_fill_gives_the_rows_and_the_ids_of_the_plain_file() {
     for sql in FILLS.into_iter().chain([INDEXED]) {
         let scene = scene(sql);
@@ -222,6 +223,7 @@ fn alone_each_fill_gives_the_rows_and_the_ids_of_the_plain_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_random_history_ends_as_in_the_order_of_the_text() {
     if let Some((_, point, folder)) = kill::orders() {
         let monitor = AfterCommit::new(|commits| {

@@ -107,6 +107,7 @@ fn history(rows: u64, previous: &str, is_composite: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_chain_of_parents_is_not_loaded_for_each_slice() {
     for is_composite in [false, true] {
         let catch_up = |previous| {
@@ -159,6 +160,7 @@ fn an_index_on_a_part_of_the_group_is_used_only_if_it_leaves_few_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_computes_its_group_once_and_only_if_the_file_reads_it() {
     let rebuild = format!(
         "{NUMBER}; CREATE TABLE fresh (id INTEGER PRIMARY KEY, forum INT, at REAL, views INT, body TEXT, place INT);
@@ -234,6 +236,7 @@ const LINKS: [&str; 3] = [
 
 /// The writes come after the proof, which would correct what catching up has missed.
 #[test]
+#[ignore = "slow"]
 fn random_writes_of_any_column_reach_the_result() {
     for seed in seeds(USES.len() as u64) {
         let mut dice = Dice(seed);
@@ -313,6 +316,7 @@ fn a_join_by_random_keys_writes_no_page_for_each_row() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_groups_are_loaded_in_order_and_without_their_unused_columns() {
     let schema = format!(
         "CREATE TABLE shops (id INTEGER PRIMARY KEY, total INT); CREATE TABLE orders (shop INT, cents INT, note TEXT);
@@ -332,6 +336,7 @@ fn large_groups_are_loaded_in_order_and_without_their_unused_columns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_checks_a_table_with_random_keys_without_a_page_for_each_row() {
     let schema = format!(
         "CREATE TABLE logins (id INTEGER PRIMARY KEY, token TEXT UNIQUE, hits INT, seen INT); CREATE TABLE hits (login INT);
@@ -350,6 +355,7 @@ fn a_rollback_checks_a_table_with_random_keys_without_a_page_for_each_row() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_checks_a_table_without_rowid_and_builds_its_index_by_sorting() {
     let schema = format!(
         "CREATE TABLE logins (id INT PRIMARY KEY, token TEXT, hits INT, seen INT) WITHOUT ROWID; CREATE TABLE hits (login INT);

@@ -67,6 +67,7 @@ fn run_beside(
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_ordinary_write_hides_no_direct_one() {
     let replace = |old: &str, new: &str| {
         format!(

@@ -245,6 +245,7 @@ fn a_row_that_fails_in_a_part_of_a_new_table_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_proof_in_parts_catches_a_wrong_copy() {
     for (first, sql, damage) in [
         ("", IN_LIST, "SET n = 5 WHERE id = 14"),

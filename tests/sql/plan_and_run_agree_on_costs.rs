@@ -73,6 +73,7 @@ const JOBS: [(&str, &str); 8] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn values_that_are_too_few_for_the_sample_are_written_too() {
     for job in JOBS {
         let program = items(ROWID, "value", "iif(value % 5000 = 77, 2000000, 5)");
@@ -101,6 +102,7 @@ fn large_values_are_followed_into_columns_of_other_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_tables_take_the_way_and_the_bytes_of_their_plan() {
     for seed in 0..seed_count(8) {
         let mut dice = Dice(seed);

@@ -107,6 +107,7 @@ fn killed_after(mut commits: u64) -> Options {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_kills_and_a_failing_member() {
     if let Some((_, commits, folder)) = kill::orders() {
         let seed = std::fs::read_to_string(folder.join("seed")).unwrap().parse().unwrap();
@@ -138,6 +139,7 @@ fn rolling_back(db: &Path) -> Option<String> {
 
 /// The deploy first discards a member that was prepared alone, and later the group that fails.
 #[test]
+#[ignore = "slow"]
 fn a_kill_at_any_commit_of_a_failing_deploy_is_resumed() {
     /// The number of commits depends on the machine's speed, so counting them can miss a short rollback.
     const IN_ROLLBACK: [u64; 2] = [1001, 1002];

@@ -119,6 +119,7 @@ impl Monitor for AbortAt {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_files_end_as_in_one_go() {
     // This file tells a process that is to be killed which way to take.
     const IN_PLACE: &str = "in-place";

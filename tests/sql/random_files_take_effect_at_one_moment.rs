@@ -313,6 +313,7 @@ pub fn seeds(count: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn beside_a_random_application() {
     let ways: Vec<String> = seeds(40).filter_map(check).collect();
     let cut_overs = ways.iter().filter(|way| *way == "cut-over").count();

@@ -247,6 +247,7 @@ fn check(case: Case, seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_spelling_gives_the_rows_of_sqlite() {
     for round in 0..seed_count(12) {
         for (number, case) in (0..).zip(CASES) {

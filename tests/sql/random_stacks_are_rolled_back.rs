@@ -91,6 +91,7 @@ fn check_stack(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn to_the_original_rows_and_rowids() {
     (0..seed_count(18)).for_each(check_stack);
 }

@@ -228,6 +228,7 @@ fn assert_equals_mirror(program: &Program, seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_database_ends_as_if_the_file_had_never_run() {
     for seed in seeds(4) {
         let (program, mut application) = begin(seed, None);

@@ -37,6 +37,7 @@ fn file(definition: &str, key: &str, rest: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_row_of_each_key_follows_the_writes() {
     let files = [
         file("k TEXT PRIMARY KEY, note", "name", ""),

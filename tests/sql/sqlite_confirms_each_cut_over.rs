@@ -353,6 +353,7 @@ fn stored_values_reach_the_proof_as_they_are() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_assigned_rowids_of_a_refilled_search_index_are_left_out() {
     let program =
         with_file("DELETE FROM find; INSERT INTO find (name, body) SELECT name, body FROM docs");

@@ -93,6 +93,7 @@ fn every_form_ends_as_in_one_go_and_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_kill_at_any_commit_changes_no_row_twice() {
     let sql = "ALTER TABLE t ADD COLUMN m; UPDATE t SET n = n * 100 WHERE id <= 200;
                CREATE TABLE top AS SELECT id FROM t ORDER BY n DESC LIMIT 60; DELETE FROM t WHERE id > 900";

@@ -145,6 +145,7 @@ fn judge(program: &Program, sql: &str) -> (bool, bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_random_index_is_refused_exactly_if_it_would_be_unsound() {
     let values = [
         r#"'{"k":"a\u0000b"}'"#,

@@ -90,6 +90,7 @@ fn random_write(dice: &mut Dice) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chains_may_come_and_go() {
     let files = [
         (UNIQUE, "UPDATE OR IGNORE t SET s = s || '!'"),

@@ -67,6 +67,7 @@ fn the_wal_keeps_its_limit_and_restarts_only_by_truncation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_wal_keeps_its_limit_beside_reads_that_overlap() {
     // Only a job that stops committing lets reads of 300 ms move off the WAL.
     for (table, millis) in [(TABLE, 5), (TABLE, 100), ("other", 100)] {

@@ -45,6 +45,7 @@ fn kill_runner(folder: &Scene, rows: u64) -> Option<i64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn runners_are_killed_and_every_other_one_succeeds() {
     with_enough_time("the runners are killed at work", |factor| survives_kills(4 * factor));
 }

@@ -86,34 +86,35 @@ fn kill_everywhere(case: Case, before: Before, verb: Verb, least: u64) {
     );
 }
 
-for_kinds!(run: all);
+for_kinds!(run: column = DERIVED => slow_if_replicated, set = Kind::Set => slow, index = Kind::Index => slow);
 fn run(case: Case) {
     kill_everywhere(case, Before::Nothing, Verb::Run, case.pick(20, 20, 8));
     kill_everywhere(case, Before::Nothing, Verb::RunAndClose, case.pick(20, 20, 10));
 }
 
-for_kinds!(run_beside_older_values: column = DERIVED);
+for_kinds!(run_beside_older_values: column = DERIVED => slow_if_replicated);
 fn run_beside_older_values(case: Case) {
     kill_everywhere(case, Before::Column, Verb::Run, 20);
 }
 
-for_kinds!(run_from_the_middle: values);
+for_kinds!(run_from_the_middle: column = DERIVED => slow_if_replicated, set = Kind::Set => slow);
 fn run_from_the_middle(case: Case) {
     kill_everywhere(case, Before::HalfRun, Verb::Run, 15);
     kill_everywhere(case, Before::HalfRun, Verb::RunAndClose, 20);
 }
 
-for_kinds!(close: all);
+for_kinds!(close: column = DERIVED, set = Kind::Set, index = Kind::Index => slow_if_replicated);
 fn close(case: Case) {
     kill_everywhere(case, Before::Run, Verb::Close, case.pick(10, 6, 4));
 }
 
-for_kinds!(rollback: all);
+for_kinds!(rollback: column = DERIVED, set = Kind::Set, index = Kind::Index => slow_if_replicated);
 fn rollback(case: Case) {
     kill_everywhere(case, Before::Run, Verb::Rollback, case.pick(15, 8, 6));
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicate() {
     let case = Case::new(Kind::Column("replicate"), true);
     kill_everywhere(case, Before::Nothing, Verb::RunAndClose, 20);

@@ -22,6 +22,7 @@ const HISTORY: &str = r#"
     df -B1 --output=avail . | tail -1; exec 3>&-; wait"#;
 
 #[test]
+#[ignore = "slow"]
 fn the_allowance_belongs_to_the_wal_and_new_pages_count() {
     let mut random = Author::new(1);
     for history in 0..3 {

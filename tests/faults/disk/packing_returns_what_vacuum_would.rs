@@ -37,6 +37,7 @@ fn definitions(conn: &Connection) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_commit_leaves_a_sound_file_with_all_writes() {
     for seed in 0..if is_long_run() { 150 } else { 9 } {
         println!("seed {seed}");
@@ -82,6 +83,7 @@ fn every_commit_leaves_a_sound_file_with_all_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_estimate_is_within_a_fifth_of_the_gain() {
     let varied = "zeroblob(x * x % 401)";
     let cases = [

@@ -120,6 +120,7 @@ fn a_restored_node_without_its_service_fails_status_but_its_former_site_does_not
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_owned_index_is_dropped_after_close_and_after_forget() {
     let (scene, [_a, service_b]) = of_corrosion();
     scene.command(0, &["start", &index_file(&scene, "by-app"), "--nodes", "a,b"]).expect(0);

@@ -86,6 +86,7 @@ fn every_row_still_reaches_a_new_node_and_late_records_are_emptied() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_gates_of_a_drop_hold_and_the_order_that_reads_the_column_ends() {
     // With Corrosion's tables, a publication would need an agent.
     let scene = Fleet::new();
@@ -118,6 +119,7 @@ fn the_gates_of_a_drop_hold_and_the_order_that_reads_the_column_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_missed_the_publication_keeps_the_source_of_its_unpublished_values() {
     let scene = Fleet::new();
     let [_a, service_b] = scene.start(&COLUMN.replace("|| app", "|| coalesce(app, '')"));

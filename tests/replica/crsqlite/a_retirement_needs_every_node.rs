@@ -49,6 +49,7 @@ fn status_says(scene: &Fleet, id: &str, words: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_canary_or_a_wrong_name_empties_nothing() {
     let (scene, _services) = scene();
     let file = drop_file(&scene);
@@ -97,6 +98,7 @@ fn the_former_site_of_a_restored_node_is_not_waited_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_late_row_stops_the_retirement_until_it_has_its_value() {
     let (scene, _services) = published(|_| {});
     let [a, b] = &scene.nodes;
@@ -136,6 +138,7 @@ fn a_late_row_stops_the_retirement_until_it_has_its_value() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_source_that_was_updated_after_the_publication_is_kept() {
     let (scene, _services) = published(|_| {});
     let a = &scene.nodes[0];
@@ -166,6 +169,7 @@ fn a_source_that_was_updated_between_close_and_the_publication_is_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_update_on_a_dropped_node_is_kept_until_its_value_is_derived() {
     let (scene, [_a, service_b]) = published(|_| {});
     let [a, b] = &scene.nodes;

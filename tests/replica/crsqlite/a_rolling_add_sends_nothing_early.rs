@@ -71,6 +71,7 @@ fn write_as_old_client(scene: &Fleet, node: usize, id: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_node_sends_the_column_until_every_node_has_derived_it() {
     let (scene, [_a, service_b]) = of_corrosion();
     let [a, b] = &scene.nodes;

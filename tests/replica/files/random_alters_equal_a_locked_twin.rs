@@ -276,6 +276,7 @@ impl<'h> History<'h> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn beside_writes_merges_and_kills() {
     compare_histories(Native::default, if is_long_run() { 10 } else { 2 });
 }

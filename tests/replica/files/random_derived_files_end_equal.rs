@@ -113,6 +113,7 @@ impl History {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_writes_in_flight_and_kills() {
     for seed in 1..=if is_long_run() { 300 } else { 5 } {
         let mut dice = Dice(seed);

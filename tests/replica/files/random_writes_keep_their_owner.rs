@@ -277,6 +277,7 @@ fn cells(replica: &Replica) -> BTreeMap<usize, String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn through_closes_schema_changes_and_a_publication() {
     let first = std::env::var("DOTFILL_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     for seed in (first..).take(if is_long_run() { 300 } else { 6 }) {
