@@ -84,7 +84,6 @@ struct Walk<'w> {
     /// The limit on the rows of a range that need not fit into one batch. That is a range after one without proposals,
     /// which probably has little to write, and any range of an own fill that edits pages, which has no undo block.
     grain_max_unfitted: u64,
-    is_edited_fill: bool,
     was_empty: AtomicBool,
 }
 
@@ -169,7 +168,7 @@ impl Walk<'_> {
     fn grain(&self) -> u64 {
         let was_empty = self.was_empty.load(Ordering::Relaxed);
         let max = self.batch_rows.load(Ordering::Relaxed);
-        let is_unfitted = was_empty || self.is_edited_fill;
+        let is_unfitted = was_empty || self.tree.is_some() && self.hashes.is_some();
         let max = if is_unfitted { max.max(self.grain_max_unfitted) } else { max };
         let grain = self.grain.load(Ordering::Relaxed).min(self.grain_max);
         // For edits, choose a size that divides the transaction evenly, so that the writer need not split a range.
@@ -224,7 +223,6 @@ pub(super) fn walk(
         grain_max,
         batch_rows: writer.range_rows_max(runner, grain_max).into(),
         grain_max_unfitted: if has_calls { 0 } else { writer.range_rows_max(runner, grain_max) },
-        is_edited_fill,
         was_empty: AtomicBool::new(false),
     };
     let cut: Cut<'_, Range> = &|hand_out| {
