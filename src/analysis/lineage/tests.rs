@@ -95,6 +95,24 @@ fn a_row_depends_on_the_rows_that_it_can_read() {
 }
 
 #[test]
+fn a_statement_searches_only_the_indexes_that_find_its_rows() {
+    let indexes = "CREATE INDEX by_g ON t (g); CREATE INDEX by_uid ON t (uid);";
+    let trigger = "CREATE TRIGGER r AFTER UPDATE ON u BEGIN DELETE FROM t WHERE g = NEW.word; END;";
+    for (sql, wanted) in [
+        ("UPDATE t SET g = g + 1", &[][..]),
+        ("UPDATE t SET x = 1 WHERE g = 3", &["by_g"]),
+        ("INSERT INTO t (x) SELECT g FROM t", &["by_g"]),
+        ("DELETE FROM u WHERE word = ''", &["by_uid"]),
+        (&format!("{trigger} UPDATE u SET extra = 1"), &["by_g"]),
+    ] {
+        let trace = traced(&format!("{indexes} {sql}"));
+        let searched = trace.last_statement().searched_indexes.iter();
+        let created: Vec<_> = searched.filter(|name| name.starts_with("by_")).collect();
+        assert_eq!(created, wanted, "{sql}");
+    }
+}
+
+#[test]
 fn a_foreign_key_needs_only_that_its_parent_exists() {
     let trace = traced("UPDATE t SET uid = s");
     assert!(trace.look_ups("t").contains(&"u: s -> id".to_owned()));

@@ -1,13 +1,18 @@
-//! Asks `SQLite` which tables and columns a statement can read and write.
+//! Asks `SQLite` which tables, columns and indexes a statement can read and write.
+
+use std::collections::{BTreeSet, HashMap};
 
 use rusqlite::Connection;
 
 use crate::analyse;
 use crate::analyse::accesses::Accesses;
 use crate::db::authorizer::list_accesses;
+use crate::db::explain::bytecode;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::ParsedSql;
+use crate::text::name::SqlName;
 use crate::text::table::CreateVirtualTable;
 
 const WHAT: &str = "rehearse a statement";
@@ -23,6 +28,30 @@ pub(super) fn find_accesses(
     let mut accesses = Accesses::new(scratch, sql, reported)?;
     add_contents(scratch, sql, &mut accesses)?;
     Ok(accesses)
+}
+
+/// The indexes through which the statement, its triggers and its foreign keys find rows. An index that it only keeps
+/// current is not among them.
+pub(super) fn find_searched_indexes(
+    scratch: &Connection,
+    sql: &ParsedSql,
+) -> Result<BTreeSet<SqlName>, DbError> {
+    let (mut roots_of_cursors, mut roots) = (HashMap::new(), BTreeSet::new());
+    for instruction in bytecode(scratch, sql).doing(WHAT)? {
+        let (cursor, root) = (instruction.p1, instruction.p2);
+        match instruction.opcode.as_str() {
+            "OpenRead" | "ReopenIdx" => _ = roots.insert(root),
+            "OpenWrite" => _ = roots_of_cursors.insert(cursor, root),
+            "SeekGE" | "SeekGT" | "SeekLE" | "SeekLT" | "Rewind" | "Last" => {
+                roots.extend(roots_of_cursors.get(&cursor));
+            }
+            // Each trigger has cursors of its own.
+            "Init" => roots_of_cursors.clear(),
+            _ => {}
+        }
+    }
+    let indexes = Objects::indexes(scratch).trees()?.into_iter();
+    Ok(indexes.filter(|index| roots.contains(&index.root_page)).map(|index| index.name).collect())
 }
 
 /// Adds the tables that virtual ones read for a statement, such as the content of a search index. The authorizer does

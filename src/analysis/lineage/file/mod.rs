@@ -11,7 +11,7 @@ use std::rc::Rc;
 use rusqlite::Connection;
 use sqlite3_parser::Bump;
 
-use self::accesses::find_accesses;
+use self::accesses::{find_accesses, find_searched_indexes};
 use self::fallback::depend_on_all;
 use self::schema_guard::SchemaGuards;
 use super::call_rows::CallRows;
@@ -217,6 +217,7 @@ impl<'a> FileTracer<'a> {
         let sql = seeding.as_ref().map(|one| one.apply(&sql)).unwrap_or(sql);
         let accesses = find_accesses(&mut self.catalog.scratch, &sql)?;
         let reads = self.catalog.find_objects(&accesses.reads)?;
+        let searched_indexes = find_searched_indexes(&self.catalog.scratch, &sql)?;
         let mut initial = StatementState {
             operation,
             later: &self.steps[step.index() + 1..],
@@ -260,6 +261,7 @@ impl<'a> FileTracer<'a> {
         self.catalog.adds_parents = false;
         self.volatility.volatile.extend(statement.is_volatile.then_some(operation));
         let rows = &mut statement.rows;
+        rows.searched_indexes = searched_indexes;
         if statement.is_volatile && rows.opaque.is_none() && !self.steps[step].calls_functions {
             rows.varying =
                 varying_columns(&self.catalog, &self.functions, &statement.sql, &accesses.through);

@@ -6,6 +6,7 @@ use super::part::Part;
 use crate::connection::seeded::Seeding;
 use crate::lineage::index_types::{ObjectId, SourceId, StepId};
 use crate::migration::script::ParsedSql;
+use crate::text::name::SqlName;
 
 /// What must run or exist for the rows of an object to be right.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +92,8 @@ pub struct RowAccess {
     pub writes: BTreeSet<ObjectId>,
     /// The columns that it reads, each by its object and its name in lower case.
     pub columns: BTreeSet<(ObjectId, String)>,
+    /// The indexes through which it finds rows.
+    pub searched_indexes: BTreeSet<SqlName>,
     /// The most rows of a source that it goes through.
     pub size: u64,
     /// The tables with `AUTOINCREMENT` into which it inserts.

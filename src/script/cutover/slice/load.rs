@@ -23,7 +23,7 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::{SourceId, StepId};
-use crate::lineage::{Anchor, Reach, Role, Use};
+use crate::lineage::{Anchor, Operation, Reach, Role, Use};
 use crate::statement::key::bind;
 
 /// A private database with `input`, before the file; and what must run there.
@@ -88,7 +88,7 @@ fn open_loaded(
     } else {
         load(slices, &mut slice, input, loading)?;
     }
-    complete_schema(slices, &slice, uses)?;
+    complete_schema(slices, &slice, input, uses)?;
     Ok(slice)
 }
 
@@ -256,6 +256,7 @@ fn selections<'i>(
 fn complete_schema(
     slices: &SliceRunner<'_>,
     slice: &Slice,
+    input: SliceInput<'_>,
     uses: &BTreeSet<&Use>,
 ) -> Result<(), DbError> {
     let (conn, searches) = (&slice.conn, slice.searches);
@@ -266,7 +267,7 @@ fn complete_schema(
             "trigger" => uses.contains(&Use::Trigger(name)),
             "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
             // An index that needs a function or a collation of the application only makes a search faster.
-            "index" if searches && !is_on_unused_column(slices, one) => {
+            "index" if searches && may_be_searched(slices, input, one) => {
                 match conn.execute_batch(&one.sql).doing(WHAT) {
                     Ok(()) if db::absent::has_compared() => {
                         conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
@@ -290,14 +291,28 @@ fn complete_schema(
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(WHAT).map(drop)
 }
 
+/// Whether a slice of `input` may need an index that is not unique. Building the others would take much of its time.
+fn may_be_searched(slices: &SliceRunner<'_>, input: SliceInput<'_>, index: &SchemaEntry) -> bool {
+    let Plan { operations, numberings, .. } = slices.plan;
+    // Checks, kept ids and the reading of single partitions have queries of their own.
+    let runs_only_statements = numberings.is_empty()
+        && matches!(input, SliceInput::All(_) | SliceInput::Part(_, Selection::Range(..), _));
+    let searches_index = |operation: &Operation| match &operation.role {
+        Role::Rows(rows) => rows.searched_indexes.contains(&index.name),
+        _ => false,
+    };
+    slices.loads_all
+        || !is_on_unused_column(slices, index)
+            && (!runs_only_statements || operations.iter().any(searches_index))
+}
+
 /// Whether an index begins with a column that no statement can search by.
 fn is_on_unused_column(slices: &SliceRunner<'_>, index: &SchemaEntry) -> bool {
     let mut sources = slices.plan.sources.iter().zip(&slices.plan.unused);
-    !slices.loads_all
-        && sources.any(|(source, unused)| {
-            source.table.name == index.table
-                && first_column(source, index).is_some_and(|at| unused.contains(&at))
-        })
+    sources.any(|(source, unused)| {
+        source.table.name == index.table
+            && first_column(source, index).is_some_and(|at| unused.contains(&at))
+    })
 }
 
 fn fill_values(conn: &Connection, flow: &Flow, values: &RowBuffer) -> rusqlite::Result<()> {
