@@ -160,6 +160,11 @@ LARGE = {
     name: replace(scene, is_large=True, has_service_index=True)
     for name, scene in {
         "large-fill": fill("fill", "CAST(round(load * 100) AS INTEGER)", "INTEGER"),
+        "large-conversion": Scene(
+            "conversion",
+            "UPDATE hosts SET load = load * 100;",
+            "SELECT 1 FROM hosts WHERE load IS NOT id * 7919 % 100000 / 100.0 * 100",
+        ),
         "large-drop": Scene(
             "dropped column",
             "ALTER TABLE hosts DROP COLUMN load;",
