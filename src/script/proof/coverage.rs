@@ -11,14 +11,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::digest::Digest;
 use super::layout::{Layout, list_entries};
 use super::subject::{Stored, Subject, name_value};
 use super::usage::{TableId, Usage};
 use super::{Candidate, WHAT};
+use crate::db::full_text::leaves::Leaves;
 use crate::db::quote::{ident, list};
-use crate::db::{self, Cells, DbError, KeyKind, ScanKey, ScanTerm, Table};
+use crate::db::{self, Cells, DbError, KeyKind, ScanKey, ScanTerm, Sql, Table};
 
 /// The most that is read of one table under the write lock.
 const SMALL_ROWS_MAX: usize = 2000;
@@ -217,23 +219,70 @@ pub(super) struct Contents {
 impl Contents {
     pub fn read(conn: &Connection, name: &str, module: Option<&str>) -> Result<Self, DbError> {
         let mut contents = Self::default();
-        let mut add = |row: &Cells| {
-            contents.digest.add(row.bytes());
-            contents.width = contents.width.max(row.len());
-            true
-        };
         match module {
-            None => each_stored_row(conn, name, &Layout::of_table(conn, name)?, &mut add)?,
+            None => contents.add_table(conn, name)?,
             Some(module @ ("fts3" | "fts4" | "fts5")) => {
-                let entries = list_entries(conn, module, "main", name)?;
-                each_result(conn, &format!("SELECT * FROM {entries}"), &mut add)?;
-                super::layout::drop_entries(conn)?;
-                if let Some(content) = own_content(conn, name)? {
-                    each_stored_row(conn, &content, &Layout::of_table(conn, &content)?, &mut add)?;
-                }
+                contents.add_entries(conn, name, module)?;
+                own_content(conn, name)?
+                    .map_or(Ok(()), |table| contents.add_table(conn, &table))?;
             }
-            Some(_) => each_result(conn, &format!("SELECT * FROM main.{}", ident(name)), &mut add)?,
+            Some(_) => {
+                let sql = format!("SELECT * FROM main.{}", ident(name));
+                each_result(conn, &sql, &mut |row| contents.add(row))?;
+            }
         }
         Ok(contents)
+    }
+
+    fn add(&mut self, row: &Cells) -> bool {
+        self.digest.add(row.bytes());
+        self.width = self.width.max(row.len());
+        true
+    }
+
+    fn add_table(&mut self, conn: &Connection, name: &str) -> Result<(), DbError> {
+        each_stored_row(conn, name, &Layout::of_table(conn, name)?, &mut |row| self.add(row))
+    }
+
+    fn add_entries(&mut self, conn: &Connection, name: &str, module: &str) -> Result<(), DbError> {
+        let sql = format!("SELECT * FROM {}", list_entries(conn, module, "main", name)?);
+        // This query also has FTS5 flush the entries of the open transaction.
+        conn.has(WHAT, &sql, [])?;
+        match Leaves::of_default_format(conn, name)? {
+            Some(index) => index.each_entry(|term, rowid, positions| {
+                let entry = [xxh3_64(term), rowid.cast_unsigned(), positions];
+                self.digest.add(entry.map(u64::to_le_bytes).as_flattened());
+            })?,
+            None => each_result(conn, &sql, &mut |row| self.add(row))?,
+        }
+        super::layout::drop_entries(conn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_contents_of_a_search_index_follow_its_open_transaction_but_not_its_segments() {
+        for options in ["", ", detail = column", ", content = '', contentless_delete = 1"] {
+            let conn = Connection::open_in_memory().expect("a database");
+            let content = if options.contains("content") { "" } else { ", content = ''" };
+            let create = format!("CREATE VIRTUAL TABLE s USING fts5(a, b{content}{options})");
+            conn.execute_batch(&create).expect(options);
+            let after = |sql: &str| {
+                conn.execute_batch(sql).expect(sql);
+                Contents::read(&conn, "s", Some("fts5")).expect(sql)
+            };
+            let insert =
+                |values: &str| format!("INSERT INTO s (rowid, a, b) VALUES (1, {values});");
+            let delete = match content {
+                "" => "DELETE FROM s WHERE rowid = 1;",
+                _ => "INSERT INTO s (s, rowid, a, b) VALUES ('delete', 1, 'x', 'y');",
+            };
+            let before = after(&format!("{} BEGIN", insert("'x', 'y'")));
+            assert!(after(&format!("{delete} {}", insert("'x', 'y'"))) == before, "{options}");
+            assert!(after(&format!("{delete} {}", insert("'y', 'x'"))) != before, "{options}");
+        }
     }
 }

@@ -6,7 +6,7 @@
 
 use rusqlite::Connection;
 
-use super::leaves::varint;
+use crate::db::full_text::leaves::varint;
 use crate::db::{DbError, Sql};
 
 const WHAT: &str = "arrange the segments of a search index";

@@ -7,7 +7,6 @@
 mod build;
 mod exchange;
 mod finder;
-mod leaves;
 mod levels;
 mod terms;
 mod watch;

@@ -1,6 +1,6 @@
 //! Decides whether the changes of a search index between two snapshots are those that its triggers make.
 //!
-//! Whatever changes a search result adds an entry to a [leaf](super::leaves), or removes one. A merge also moves entries, so
+//! Whatever changes a search result adds an entry to a [leaf](db::full_text::leaves), or removes one. A merge also moves entries, so
 //! an entry that the changed leaves have once in each snapshot is left out. For each other one, the index must now give what
 //! FTS5 makes of the present row. The same holds for all terms of the rows whose indexed values have changed.
 
@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::leaves::{Entry, Leaves, Term, segment_of};
 use crate::cutover::slice::input::SliceLimit;
+use crate::db::full_text::leaves::{Entry, Leaves, Term, segment_of};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::lineage::{Mirror, Search};
 

@@ -1,4 +1,5 @@
-//! Reads the entries of an FTS5 index from its inner tables. `fts5vocab` cannot do that for chosen pages or rows.
+//! Reads the entries of an FTS5 index from its inner tables. `fts5vocab` cannot do that for chosen pages or rows, and takes
+//! several times as long for all of them.
 //!
 //! # Format
 //! The head of `fts5_index.c` in `SQLite` specifies it. An index is a list of *segments*, and each of those a list of
@@ -12,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql};
+use crate::text::table::CreateVirtualTable;
 
 const WHAT: &str = "read the terms of a search index";
 /// The rowid of a leaf in the table `_data` has its segment above this bit, and its number below that one.
@@ -20,12 +22,14 @@ const NUMBER_BITS: u32 = 31;
 const STRUCTURE_ID: i64 = 10;
 const HEADER_BYTES: usize = 4;
 const CACHED_LEAVES_MAX: usize = 256;
+/// The first byte of the terms that are no prefixes.
+const MAIN_INDEX: u8 = b'0';
 
 /// It begins with a byte that tells the main index from those of prefixes, so it is never empty.
-pub(super) type Term = Rc<[u8]>;
+pub type Term = Rc<[u8]>;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Entry {
+pub struct Entry {
     pub term: Term,
     pub rowid: i64,
     /// The hash of the term's positions in the row; `None` if the entry only deletes older ones.
@@ -41,10 +45,10 @@ struct Leaf {
 }
 
 /// The rowids of the first and the last leaf of a segment.
-pub(super) type Segment = std::ops::RangeInclusive<i64>;
+pub type Segment = std::ops::RangeInclusive<i64>;
 
 /// An index in the snapshot of a connection.
-pub(super) struct Leaves<'c> {
+pub struct Leaves<'c> {
     conn: &'c Connection,
     /// False with `detail = none`.
     has_positions: bool,
@@ -55,8 +59,32 @@ pub(super) struct Leaves<'c> {
     cache: HashMap<i64, Rc<Leaf>>,
 }
 
+/// The entries of one segment that [`Leaves::each_entry`] has yet to pass.
+struct Cursor {
+    leaves: Segment,
+    entries: std::vec::IntoIter<Entry>,
+    known: Option<(i64, Term)>,
+}
+
+impl Cursor {
+    fn peek(&self) -> Option<&Entry> {
+        self.entries.as_slice().first()
+    }
+
+    /// Takes the present entry, and moves to the next.
+    fn advance(&mut self, index: &Leaves<'_>) -> Result<Option<Entry>, DbError> {
+        let present = self.entries.next();
+        while self.peek().is_none()
+            && let Some(id) = self.leaves.next()
+        {
+            self.entries = index.read(id, &mut self.known)?.into_iter();
+        }
+        Ok(present)
+    }
+}
+
 /// The number of the segment whose leaf has this `id`; `None` if that is another kind of record.
-pub(super) fn segment_of(id: i64) -> Option<i64> {
+pub fn segment_of(id: i64) -> Option<i64> {
     let segment = id >> SEGMENT_SHIFT;
     (segment > 0 && id >> NUMBER_BITS == segment << (SEGMENT_SHIFT - NUMBER_BITS))
         .then_some(segment)
@@ -76,6 +104,56 @@ impl<'c> Leaves<'c> {
             select_last: format!("{select} AND term > ?2 ORDER BY term LIMIT 1"),
             cache: HashMap::new(),
         }
+    }
+
+    /// The FTS5 table `name`, if it has the default format: with all positions, and without secure deletes or tombstones.
+    pub fn of_default_format(conn: &'c Connection, name: &str) -> Result<Option<Self>, DbError> {
+        let definition = crate::db::definition(conn, "table", name)?.unwrap_or_default();
+        // FTS5 accepts any beginning of an option's name.
+        let has_all_positions = CreateVirtualTable::parse(&definition).is_some_and(|table| {
+            let mut options = table.arguments.iter().filter(|argument| argument.value.is_some());
+            table.module == "fts5"
+                && !options.any(|option| "detail".starts_with(&option.name.to_ascii_lowercase()))
+        });
+        let (index, config) = (Self::new(conn, name, true), ident(&format!("{name}_config")));
+        let other_format = format!(
+            "SELECT 1 FROM main.{config} WHERE k = 'secure-delete' OR k = 'version' AND v <> 4"
+        );
+        let is_default = has_all_positions
+            && !conn.has(WHAT, &other_format, [])?
+            && index.find_block(STRUCTURE_ID)?.as_deref().and_then(parse_structure).is_some();
+        Ok(is_default.then_some(index))
+    }
+
+    /// Shows `visit` what a search finds: each term with each of its rowids, and the hash of the positions in that row.
+    /// Entries that FTS5 has not flushed are missing.
+    pub fn each_entry(&self, mut visit: impl FnMut(&[u8], i64, u64)) -> Result<(), DbError> {
+        let mut cursors = Vec::new();
+        for leaves in self.list_segments()? {
+            let mut cursor = Cursor { leaves, entries: Vec::new().into_iter(), known: None };
+            cursor.advance(self)?;
+            cursors.push(cursor);
+        }
+        while let Some(term) =
+            cursors.iter().filter_map(|cursor| Some(&cursor.peek()?.term)).min().cloned()
+            && term.first() == Some(&MAIN_INDEX)
+        {
+            let has_term = |cursor: &&mut Cursor| cursor.peek().is_some_and(|it| it.term == term);
+            let mut active: Vec<_> = cursors.iter_mut().filter(has_term).collect();
+            while let Some(rowid) = active.iter().filter_map(|it| Some(it.peek()?.rowid)).min() {
+                let mut newest = None;
+                for cursor in &mut active {
+                    if cursor.peek().is_some_and(|entry| entry.rowid == rowid) {
+                        newest = newest.or(cursor.advance(self)?.map(|entry| entry.positions));
+                    }
+                }
+                if let Some(Some(positions)) = newest {
+                    visit(&term[1..], rowid, positions);
+                }
+                active.retain(has_term);
+            }
+        }
+        Ok(())
     }
 
     /// Its segments, from the newest to the oldest.
@@ -255,7 +333,7 @@ fn parse_term(rest: &mut &[u8], previous: Option<&[u8]>) -> Option<Term> {
     Some(prefix.iter().chain(rest.split_off(..bytes)?).copied().collect())
 }
 
-/// The segments in a structure record, from the newest to the oldest. [`super::levels`] describes that record.
+/// The segments in a structure record, from the newest to the oldest. `search_index/levels.rs` describes that record.
 fn parse_structure(record: &[u8]) -> Option<Vec<Segment>> {
     let mut rest = record.get(4..)?;
     let mut number = || i64::try_from(varint(&mut rest)?).ok();
@@ -275,7 +353,7 @@ fn parse_structure(record: &[u8]) -> Option<Vec<Segment>> {
 }
 
 /// Reads a varint of `SQLite`.
-pub(super) fn varint(rest: &mut &[u8]) -> Option<u64> {
+pub fn varint(rest: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for _ in 0..8 {
         let byte = *rest.split_off_first()?;
@@ -295,3 +373,6 @@ fn malformed() -> DbError {
     let source = rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT_VTAB), None);
     DbError::Sql { doing: WHAT.to_owned(), source }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,6 +3,8 @@
 //! `SQLite` calls every table a shadow table whose name fits. But a full-text table with the option `content` has no table
 //! `NAME_content`, and a table of that name is the application's. So the options decide, and never the name.
 
+pub mod leaves;
+
 use rusqlite::Connection;
 
 use super::{DbError, Sql};
