@@ -22,7 +22,7 @@ pub(crate) struct FilePages<'c> {
 
 impl<'c> FilePages<'c> {
     /// Opens the main database file of `conn`. Returns `None` if the connection uses a VFS other than dotfill's,
-    /// because that VFS may encode the pages.
+    /// because that VFS may encode the pages, and for a temporary database.
     pub fn of(conn: &'c Connection) -> Option<Self> {
         main_file(conn).map(|file| Self { conn, file })
     }
@@ -46,6 +46,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn only_sqlite_reads_the_file_of_a_temporary_database() {
+        let conn = crate::db::open_private("").expect("a database");
+        let spill = "PRAGMA cache_size = 10; CREATE TABLE t AS SELECT zeroblob(1000000)";
+        conn.execute_batch(spill).expect("a table");
+        assert!(super::super::wal::find_file(&conn, ffi::SQLITE_FCNTL_FILE_POINTER).is_ok());
+        assert!(FilePages::of(&conn).is_none());
+    }
     use crate::db::raw_pages::RawPages;
     use crate::db::{self, Access, Sql};
 

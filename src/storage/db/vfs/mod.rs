@@ -165,7 +165,7 @@ unsafe fn methods<'f>(file: *mut sqlite3_file) -> &'f Methods {
     unsafe { &*(*file).pMethods.cast::<Methods>() }
 }
 
-/// The database file of `conn`, if our VFS has opened it.
+/// The database file of `conn`, if our VFS has opened it and it is not temporary. Only such a file has [`Methods`].
 fn main_file(conn: &Connection) -> Option<*mut sqlite3_file> {
     let mut vfs = null_mut::<sqlite3_vfs>();
     // SAFETY: the connection is open, and this operation writes one pointer.
@@ -174,8 +174,8 @@ fn main_file(conn: &Connection) -> Option<*mut sqlite3_file> {
         ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), what, place);
         !vfs.is_null() && vfs == ffi::sqlite3_vfs_find(NAME.as_ptr())
     };
-    let (file, _) = wal::find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER).ok()?;
-    is_ours.then_some(file)
+    let (file, methods) = wal::find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER).ok()?;
+    (is_ours && !nameless::are_its_methods(methods)).then_some(file)
 }
 
 fn check(code: c_int) -> Result<(), c_int> {

@@ -56,6 +56,10 @@ static METHODS: sqlite3_io_methods = sqlite3_io_methods {
     xUnfetch: None,
 };
 
+pub(super) fn are_its_methods(methods: &sqlite3_io_methods) -> bool {
+    std::ptr::eq(methods, &raw const METHODS)
+}
+
 /// # Safety
 /// The other arguments are those that `SQLite` has given to `xOpen`.
 pub(super) unsafe fn open(
