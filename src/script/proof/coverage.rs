@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::digest::Digest;
 use super::layout::{Layout, list_entries};
@@ -249,9 +249,11 @@ impl Contents {
         // This query also has FTS5 flush the entries of the open transaction.
         conn.has(WHAT, &sql, [])?;
         match Leaves::of_default_format(conn, name)? {
-            Some(index) => index.each_entry(|term, rowid, positions| {
-                let entry = [xxh3_64(term), rowid.cast_unsigned(), positions];
-                self.digest.add(entry.map(u64::to_le_bytes).as_flattened());
+            Some(index) => index.each_term(&mut |term, rows| {
+                let numbers = rows.iter().map(|(id, hash)| [id.to_le_bytes(), hash.to_le_bytes()]);
+                let numbers: Vec<_> = numbers.collect();
+                let rows = xxh3_128(numbers.as_flattened().as_flattened());
+                self.digest.add(&[&rows.to_le_bytes(), term].concat());
             })?,
             None => each_result(conn, &sql, &mut |row| self.add(row))?,
         }

@@ -24,6 +24,7 @@ const HEADER_BYTES: usize = 4;
 const CACHED_LEAVES_MAX: usize = 256;
 /// The first byte of the terms that are no prefixes.
 const MAIN_INDEX: u8 = b'0';
+const SHOWN_ROWS_MAX: usize = 1024;
 
 /// It begins with a byte that tells the main index from those of prefixes, so it is never empty.
 pub type Term = Rc<[u8]>;
@@ -35,6 +36,9 @@ pub struct Entry {
     /// The hash of the term's positions in the row; `None` if the entry only deletes older ones.
     pub positions: Option<u64>,
 }
+
+/// A rowid, and the hash of a term's positions in that row.
+pub type FoundRow = (i64, u64);
 
 /// The entries that begin in one leaf.
 struct Leaf {
@@ -59,7 +63,7 @@ pub struct Leaves<'c> {
     cache: HashMap<i64, Rc<Leaf>>,
 }
 
-/// The entries of one segment that [`Leaves::each_entry`] has yet to pass.
+/// The entries of one segment that [`Leaves::each_term`] has yet to pass.
 struct Cursor {
     leaves: Segment,
     entries: std::vec::IntoIter<Entry>,
@@ -71,15 +75,15 @@ impl Cursor {
         self.entries.as_slice().first()
     }
 
-    /// Takes the present entry, and moves to the next.
-    fn advance(&mut self, index: &Leaves<'_>) -> Result<Option<Entry>, DbError> {
-        let present = self.entries.next();
+    /// Reads further leaves until it has an entry, or the segment has ended.
+    #[inline]
+    fn refill(&mut self, index: &Leaves<'_>) -> Result<(), DbError> {
         while self.peek().is_none()
             && let Some(id) = self.leaves.next()
         {
             self.entries = index.read(id, &mut self.known)?.into_iter();
         }
-        Ok(present)
+        Ok(())
     }
 }
 
@@ -125,13 +129,13 @@ impl<'c> Leaves<'c> {
         Ok(is_default.then_some(index))
     }
 
-    /// Shows `visit` what a search finds: each term with each of its rowids, and the hash of the positions in that row.
-    /// Entries that FTS5 has not flushed are missing.
-    pub fn each_entry(&self, mut visit: impl FnMut(&[u8], i64, u64)) -> Result<(), DbError> {
-        let mut cursors = Vec::new();
+    /// Shows `visit` what a search finds: each term with some of its rows at a time, in order. A row is its rowid and the
+    /// hash of the term's positions. Equal indexes give equal calls. Entries that FTS5 has not flushed are missing.
+    pub fn each_term(&self, visit: &mut dyn FnMut(&[u8], &[FoundRow])) -> Result<(), DbError> {
+        let (mut cursors, mut rows) = (Vec::new(), Vec::new());
         for leaves in self.list_segments()? {
             let mut cursor = Cursor { leaves, entries: Vec::new().into_iter(), known: None };
-            cursor.advance(self)?;
+            cursor.refill(self)?;
             cursors.push(cursor);
         }
         while let Some(term) =
@@ -140,20 +144,36 @@ impl<'c> Leaves<'c> {
         {
             let has_term = |cursor: &&mut Cursor| cursor.peek().is_some_and(|it| it.term == term);
             let mut active: Vec<_> = cursors.iter_mut().filter(has_term).collect();
-            while let Some(rowid) = active.iter().filter_map(|it| Some(it.peek()?.rowid)).min() {
-                let mut newest = None;
-                for cursor in &mut active {
-                    if cursor.peek().is_some_and(|entry| entry.rowid == rowid) {
-                        newest = newest.or(cursor.advance(self)?.map(|entry| entry.positions));
-                    }
+            while !active.is_empty() {
+                rows.extend(self.take_lowest_row(&mut active)?);
+                if rows.len() == SHOWN_ROWS_MAX || active.is_empty() && !rows.is_empty() {
+                    visit(&term[1..], &rows);
+                    rows.clear();
                 }
-                if let Some(Some(positions)) = newest {
-                    visit(&term[1..], rowid, positions);
-                }
-                active.retain(has_term);
             }
         }
         Ok(())
+    }
+
+    /// Moves the `active` cursors, which are all at one term, past their lowest rowid, and removes those that leave that
+    /// term. Returns the row unless its newest entry deletes it.
+    fn take_lowest_row(&self, active: &mut Vec<&mut Cursor>) -> Result<Option<FoundRow>, DbError> {
+        let lowest = active.iter().filter_map(|cursor| Some(cursor.peek()?.rowid)).min();
+        let mut newest = None;
+        for at in (0..active.len()).rev() {
+            let cursor = &mut *active[at];
+            if cursor.peek().map(|entry| entry.rowid) == lowest
+                && let Some(Entry { term, rowid, positions }) = cursor.entries.next()
+            {
+                newest = positions.map(|hash| (rowid, hash));
+                cursor.refill(self)?;
+                let has_term = |next: &Entry| Rc::ptr_eq(&next.term, &term) || next.term == term;
+                if !cursor.peek().is_some_and(has_term) {
+                    active.remove(at);
+                }
+            }
+        }
+        Ok(newest)
     }
 
     /// Its segments, from the newest to the oldest.
@@ -257,7 +277,9 @@ impl<'c> Leaves<'c> {
     fn parse(&self, id: i64, block: &[u8]) -> Result<Leaf, DbError> {
         let (body, first_rowid, starts) = split_leaf(block).ok_or_else(malformed)?;
         let end_of = |at: usize| starts.get(at).copied().unwrap_or(body.len());
-        let mut leaf = Leaf { entries: Vec::new(), continued: 0, last_term: None };
+        // An entry with positions has at least three bytes.
+        let entries = Vec::with_capacity(body.len() / 3);
+        let mut leaf = Leaf { entries, continued: 0, last_term: None };
         if first_rowid > 0 {
             let list = body.get(first_rowid..end_of(0)).ok_or_else(malformed)?;
             self.parse_entries((id, list), &Term::default(), &mut leaf.entries)?;

@@ -56,7 +56,9 @@ proptest! {
                 conn.all("list", sql, [], |row| row.try_into()).expect("the entries");
             let index = Leaves::of_default_format(&conn, "s").expect("a format").expect("the default");
             let mut found = Vec::new();
-            index.each_entry(|term, rowid, hash| found.push((term.to_vec(), rowid, hash))).expect("leaves");
+            index.each_term(&mut |term, rows| {
+                found.extend(rows.iter().map(|(rowid, hash)| (term.to_vec(), *rowid, *hash)));
+            }).expect("leaves");
             prop_assert_eq!(found.len(), expected.len());
             for ((term, rowid, hash), (word, doc, positions)) in found.into_iter().zip(expected) {
                 prop_assert_eq!((term, rowid), (word.into_bytes(), doc));
