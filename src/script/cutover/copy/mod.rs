@@ -106,7 +106,8 @@ fn fill_by_ranges(
         Some(_) => parts::prepare(runner.job, slices, &file, &candidate, &watch)?,
         None => None,
     };
-    let mut memory = maker.as_ref().map_or_default(PartMaker::new_memory);
+    let without_parts = || Memory::of_sizes(candidate.measured.clone());
+    let mut memory = maker.as_ref().map_or_else(without_parts, PartMaker::new_memory);
     for (at, copy_table) in tables.copies.iter_enumerated() {
         let (conn, progress) = (runner.job.conn(), &progress[at]);
         if progress.is_copied {

@@ -7,13 +7,14 @@
 
 use rusqlite::Connection;
 
-use crate::cutover::slice::SliceRunner;
-use crate::cutover::special::counters::Counts;
+use crate::cutover::slice::{Slice, SliceRunner};
+use crate::cutover::special::counters::{Counts, Passed};
 use crate::cutover::tables::copy_table::{CopyTable, WHAT};
 use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::storage::Twin;
-use crate::db::{Datum, DbError, Doing, KeyKind, Position};
+use crate::db::{Datum, DbError, Doing, KeyKind, Position, Range, Sql};
 use crate::job::btree::schema::Object;
+use crate::job::thresholds::thresholds;
 use crate::pages::{self, Format, Keys, Leaves, Packer, PageReader};
 
 /// The approximate size of one batch. While an application is writing, one transaction stores a few such batches.
@@ -120,6 +121,41 @@ impl<'b> Batcher<'b> {
         }
         batches
     }
+}
+
+/// Packs the records that the file has left in `slice` for `range`. Returns `None` if the rows must be read and encoded
+/// again: if they have no rowids, are more than one piece, or still have a column that the slice has not dropped.
+pub(super) fn pack_slice(
+    slices: &SliceRunner<'_>,
+    (copy_table, format): (&CopyTable<'_>, Format),
+    Slice { conn, written, .. }: &Slice,
+    range: &Range,
+) -> Result<Option<Vec<Batch>>, DbError> {
+    let (copy, mut batcher) = (copy_table.copy, Batcher::new(copy_table, format));
+    let Some(rowids) = range.rowids().filter(|_| batcher.keys == Keys::Rowids) else {
+        return Ok(None);
+    };
+    let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main')";
+    let names: Vec<String> = conn.all(WHAT, sql, [&copy.name], |row| row.get(0))?;
+    if !copy.shape.table.columns.iter().map(|column| &column.name).eq(&names) {
+        return Ok(None);
+    }
+    let (mut source, own_format) = (pages::pages_of(conn)?, Format::of(conn)?);
+    let root = Object::existing(conn, &copy.name)?.root();
+    let bytes = pages::weigh(&mut source, own_format, root, rowids.clone())?;
+    if bytes > thresholds().piece_bytes as u64 {
+        return Ok(None);
+    }
+
+    let (mut passed, mut counts) = (Passed { source: range.rows, kept: 0 }, Counts::default());
+    pages::walk(&mut source, own_format, root, rowids, &mut |rowid, record| {
+        batcher.push(rowid, record);
+        passed.kept += 1;
+        Ok(())
+    })?;
+    counts.add_range(slices.file(), copy, conn, &written.raw, passed)?;
+    let covered = Covered { through: &range.through, passed: range.rows, counts: &counts };
+    Ok(Some(batcher.finish(&RowBuffer::default(), &covered)))
 }
 
 /// Lets `fill` create and fill `table` in a private database, and calls `visit` for each of the table's records.

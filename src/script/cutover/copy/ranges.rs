@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::numbered::{NewRecords, Numberer};
-use super::pack::{Batch, Batcher, Covered};
+use super::pack::{Batch, Batcher, Covered, pack_slice};
 use super::parts::CopyParts;
 use super::{placed, sizing, sorted};
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::failure::RowFailure;
 use crate::cutover::slice::input::SliceLimit;
-use crate::cutover::slice::range::{RangeResult, RangeWork};
+use crate::cutover::slice::range::{RangeResult, RangeWork, compute_slice};
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows;
 use crate::cutover::tables::skipped::check_may_skip;
@@ -222,7 +222,13 @@ fn compute(
     if let Some(batches) = means.parts.and_then(|parts| parts.compute(slices, range)) {
         return as_pages(batches);
     }
-    let result = RangeWork::new(range).next_piece(slices, copy_table, limit)?;
+    let slice = compute_slice(slices, copy_table, range, limit);
+    if let (Ok(slice), Some(format)) = (&slice, means.format)
+        && let Some(batches) = pack_slice(slices, (copy_table, format), slice, range)?
+    {
+        return as_pages(batches);
+    }
+    let result = RangeWork::new(range).next_piece(slices, copy_table, Some(slice), limit)?;
     let is_plain = result.failure.is_none()
         && result.rest.is_none()
         && result.skipped.is_empty()
@@ -280,7 +286,7 @@ fn store_ranges(
                 }
                 if let Some(rest) = computed.rest {
                     let piece = pace::read_long(runner.job, |limit| {
-                        rest.next_piece(slices, copy_table, limit)
+                        rest.next_piece(slices, copy_table, None, limit)
                     })?;
                     writer.tables.unlogged.store_found(runner.job)?;
                     waiting.computed.push_front(Computed::Rows(Box::new(piece)));

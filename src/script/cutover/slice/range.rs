@@ -58,13 +58,24 @@ pub(crate) fn compute_range(
     range: &Range,
     limit: &SliceLimit,
 ) -> Result<(RowBuffer, Option<RowFailure>)> {
-    let mut all = RangeWork::new(range).next_piece(slices, copy_table, limit)?;
+    let mut all = RangeWork::new(range).next_piece(slices, copy_table, None, limit)?;
     while let Some(rest) = all.rest.take() {
-        let piece = rest.next_piece(slices, copy_table, limit)?;
+        let piece = rest.next_piece(slices, copy_table, None, limit)?;
         all.push_rows(piece.rows);
         (all.failure, all.rest) = (piece.failure, piece.rest);
     }
     Ok((all.rows, all.failure))
+}
+
+/// Runs the file on the rows that a range of a copy needs.
+pub(crate) fn compute_slice(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    range: &Range,
+    limit: &SliceLimit,
+) -> Result<Slice> {
+    let none = RowBuffer::default();
+    slices.compute(SliceInput::Part(copy_table.copy, Selection::Range(0, range), &none), limit)
 }
 
 /// What is left of the computation of a range.
@@ -92,11 +103,13 @@ impl RangeWork {
     }
 
     /// As [`compute_range`], for as many rows as fit into one piece. If one slice has more, the piece ends before it, so
-    /// that a result which waits for its turn takes little memory.
+    /// that a result which waits for its turn takes little memory. `computed` is the result of [`compute_slice`] for the
+    /// next range, if the caller has it.
     pub fn next_piece(
         mut self,
         slices: &SliceRunner<'_>,
         copy_table: &CopyTable<'_>,
+        mut computed: Option<Result<Slice>>,
         limit: &SliceLimit,
     ) -> Result<RangeResult> {
         let mut result = RangeResult::default();
@@ -107,7 +120,15 @@ impl RangeWork {
                 && result.rows.bytes() < thresholds().piece_bytes
                 && let Some(range) = self.waiting.pop()
             {
-                if let Some(slice) = self.compute(slices, copy_table, &range, limit, &mut result)? {
+                let compute = || compute_slice(slices, copy_table, &range, limit);
+                let slice = match computed.take().unwrap_or_else(compute) {
+                    Err(RunError::Statement { at, problem }) => {
+                        let failed = (&range, RowFailure::without_row(at, problem));
+                        self.narrow_down(slices, copy_table, failed, limit, &mut result)?
+                    }
+                    slice => Some(slice?),
+                };
+                if let Some(slice) = slice {
                     self.unread = take_result(slices, copy_table, slice, range, &mut result)?;
                 }
             }
@@ -116,25 +137,21 @@ impl RangeWork {
         Ok(result)
     }
 
-    /// The slice of `range`. After a failure there is none: its halves wait instead, or `result` names the row.
-    fn compute(
+    /// Handles the `failure` of `range`: its halves wait instead, or `result` names the row. Returns the slice of a row
+    /// that is skipped.
+    fn narrow_down(
         &mut self,
         slices: &SliceRunner<'_>,
         copy_table: &CopyTable<'_>,
-        range: &Range,
+        (range, mut failure): (&Range, RowFailure),
         limit: &SliceLimit,
         result: &mut RangeResult,
     ) -> Result<Option<Slice>> {
         let (table, none) = (slices.plan.root_table(copy_table.copy), RowBuffer::default());
         let input = SliceInput::Part(copy_table.copy, Selection::Range(0, range), &none);
-        let (at, problem) = match slices.compute(input, limit) {
-            Err(RunError::Statement { at, problem }) => (at, problem),
-            slice => return slice.map(Some),
-        };
         self.duplicate_splits +=
-            u32::from(Violation::named_in(&problem) == Some(Violation::Unique));
+            u32::from(Violation::named_in(&failure.message) == Some(Violation::Unique));
         if self.duplicate_splits > DUPLICATE_SPLITS_MAX && slices.on_failure == OnFailure::Stop {
-            let failure = RowFailure::without_row(at, problem);
             result.failure =
                 Some(name_duplicate(slices, copy_table, range.clone(), failure, limit)?);
             self.waiting.clear();
@@ -146,8 +163,7 @@ impl RangeWork {
             return Ok(None);
         }
 
-        let mut failure =
-            RowFailure { at, table: table.name.to_string(), key: None, message: problem };
+        failure.table = table.name.to_string();
         let is_own = is_caused_by_a_root(slices, copy_table.copy, &failure, limit)?;
         let row = rows.first().filter(|_| is_own);
         failure.key =
@@ -219,11 +235,9 @@ fn name_duplicate(
     failure: RowFailure,
     limit: &SliceLimit,
 ) -> Result<RowFailure> {
-    let (table, none) = (slices.plan.root_table(copy_table.copy), RowBuffer::default());
-    let fails = |range: &Range| {
-        let input = SliceInput::Part(copy_table.copy, Selection::Range(0, range), &none);
-        failure.is_repeated_by(slices.compute(input, limit))
-    };
+    let table = slices.plan.root_table(copy_table.copy);
+    let fails =
+        |range: &Range| failure.is_repeated_by(compute_slice(slices, copy_table, range, limit));
 
     let row = bisect_range(slices, table, range, &fails)?;
     let key = row.map(|row| describe_key(&slices.readers, table, &row.through)).transpose()?;

@@ -189,6 +189,11 @@ impl CopyMemory {
 }
 
 impl Memory {
+    /// The memory of copies that no part has made. It spares the proof from measuring their sources again.
+    pub(crate) fn of_sizes(measured: Measured) -> Self {
+        Self { measured, ..Self::default() }
+    }
+
     /// Keeps the memory of the copy of `table`, unless a range of it was not made by a part.
     pub(crate) fn keep(&mut self, table: &str, copy: CopyMemory) {
         if copy.is_complete() {
