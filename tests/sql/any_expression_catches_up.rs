@@ -37,7 +37,7 @@ fn random_write(dice: &mut Dice) -> String {
 fn planned(sql: &str, catches_up: bool) -> Program {
     let program = twins(&schema(), sql);
     let plan = program.ends(0, "plan m.sql --atomic --json").text;
-    assert_eq!(!plan.contains("cannot catch up"), catches_up, "{sql}\n{plan}");
+    assert_eq!(!plan.contains("not catch up"), catches_up, "{sql}\n{plan}");
     program
 }
 

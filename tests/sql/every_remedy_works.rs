@@ -214,6 +214,14 @@ fn only_guards_over_many_rows_are_announced() {
 }
 
 #[test]
+fn the_warning_is_certain_only_if_the_last_round_cannot_compute_all_rows() {
+    let sql = "UPDATE t SET n = n - (SELECT avg(n) FROM t)";
+    for (rows, verdict) in [(2500, "this may not catch up"), (12_000, "this cannot catch up")] {
+        with_rows(rows, sql).ends(6, "plan m.sql --json --deny costly-write").says(&[verdict]);
+    }
+}
+
+#[test]
 fn groups_that_cannot_be_counted_are_announced() {
     let sql = "CREATE TABLE sums AS SELECT note ->> 'kind', sum(id) FROM t WHERE id IN (SELECT id FROM valid) GROUP BY 1";
     let program = with_rows(12_000, sql);

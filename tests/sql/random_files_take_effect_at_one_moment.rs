@@ -295,11 +295,11 @@ fn is_overtaken(ran: &Result<RunReport, RunError>) -> bool {
         && !crate::sql_file::is_emulated()
 }
 
-/// Expects `plan` to warn that the file of `scene` cannot catch up on `db`. Returns whether any table is too large for the
-/// last round, which excuses the lock.
+/// Expects `plan` to warn that the file of `scene` cannot or may not catch up on `db`. Returns whether any table is too
+/// large for the last round, which excuses the lock.
 fn assert_plan_warns(scene: &SqlFile, db: &Path, about: &str) -> bool {
     let plan = engine::plan_script(db, &scene.migration(), &scene.options, false).expect(about);
-    let warns = plan.warnings.iter().any(|warning| warning.message.contains("cannot catch up"));
+    let warns = plan.warnings.iter().any(|warning| warning.message.contains("not catch up"));
     assert!(warns, "plan has not said that the file cannot catch up: {about}");
     connect(db)
         .prepare("SELECT 1 FROM a LIMIT 1 OFFSET 2000")

@@ -129,10 +129,12 @@ impl Plan {
             if all.iter().all(|known| known.step != step)
                 && !self.list_costly_sources(conn, check).is_empty()
             {
-                let message = "only many rows together show whether this fails, so its check cannot catch up, and \
-                               runs in the switch if the application keeps writing them";
-                let (concern, message) = (Concern::CostlyWrite, message.to_owned());
-                all.push(Fragility { step, concern, message });
+                let message = format!(
+                    "only many rows together show whether this fails, so its check {} catch up, and runs in the switch \
+                     if the application keeps writing them",
+                    self.choose_verb(&check.flows)
+                );
+                all.push(Fragility { step, concern: Concern::CostlyWrite, message });
             }
         }
         all
@@ -156,7 +158,8 @@ impl Plan {
         let names = sources.iter().map(|source| ident(&self.sources[*source].table.name));
         let message = if !sources.is_empty() {
             format!(
-                "this cannot catch up with steady writes to table {}, because one write can have {rows} rows computed again",
+                "this {} catch up with steady writes to table {}, because one write can have {rows} rows computed again",
+                self.choose_verb(std::slice::from_ref(&copy.flow)),
                 list(names)
             )
         } else if inquiry.is_undecided.get() {
@@ -212,6 +215,13 @@ impl Plan {
             }
         }
         sources
+    }
+
+    /// How certain a warning about `flows` is. Unless the machine is busy, the last round computes a few thousand rows in time.
+    fn choose_verb(&self, flows: &[Flow]) -> &'static str {
+        let mut nodes = flows.iter().flat_map(|flow| &flow.nodes);
+        let has_many_rows = nodes.any(|node| self.sources[node.source].rows > GROUP_ROWS_MAX);
+        if has_many_rows { "cannot" } else { "may not" }
     }
 
     fn reads_large_source(&self, flow: &Flow) -> bool {
