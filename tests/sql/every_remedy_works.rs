@@ -215,7 +215,7 @@ fn only_guards_over_many_rows_are_announced() {
 
 #[test]
 fn the_warning_is_certain_only_if_the_last_round_cannot_compute_all_rows() {
-    let sql = "UPDATE t SET n = n - (SELECT avg(n) FROM t)";
+    let sql = "UPDATE t SET note = (SELECT n FROM t WHERE id = 143)";
     for (rows, verdict) in [(2500, "this may not catch up"), (12_000, "this cannot catch up")] {
         with_rows(rows, sql).ends(6, "plan m.sql --json --deny costly-write").says(&[verdict]);
     }
