@@ -49,7 +49,7 @@ impl Session<'_> {
             self.tracker = Tracker::new(&conn, &hello.history_tables)?;
         }
 
-        tables.retain(|table| !hello.history_tables.contains(table));
+        tables.retain(|table| !hello.history_tables.iter().any(|listed| listed.as_str() == table));
         if !self.context.sql.drop_anyway {
             let names = tables.iter().filter(|name| !name.starts_with("_dotfill"));
             self.sources.tables = names.map(|name| name.to_ascii_lowercase()).collect();
@@ -163,7 +163,7 @@ impl Session<'_> {
         let Rehearsal { scratch, mut unchanged, unchanged_by_earlier, .. } = previous.rehearsal;
         unchanged.retain(|name| {
             unchanged_by_earlier.as_ref().is_none_or(|names| names.contains(name))
-                && !self.hello.history_tables.iter().any(|table| table.eq_ignore_ascii_case(name))
+                && !self.hello.history_tables.iter().any(|table| table == name)
         });
         Ok((scratch, Some(unchanged)))
     }

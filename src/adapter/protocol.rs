@@ -10,6 +10,7 @@ use super::removal::Removal;
 use crate::db::Datum;
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
+use crate::text::name::SqlName;
 
 pub(super) const VERSION: u64 = 2;
 
@@ -58,7 +59,7 @@ pub(super) struct Hello {
     pub protocol: u64,
     /// The framework's own tables.
     #[serde(default)]
-    pub history_tables: Vec<String>,
+    pub history_tables: Vec<SqlName>,
     /// All migrations of the project, from an adapter that cannot act at the end of a command.
     pub known_migrations: Option<Vec<String>>,
     /// The code of each migration of this command, as far as the adapter knows it.

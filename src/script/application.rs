@@ -261,8 +261,8 @@ fn author(steps: &[Step], definition: &Definition) -> usize {
 /// The tables whose index entries `step` writes, by the names that they have then.
 fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
     let built = |index: &Definition| Written {
-        table: index.table.clone().into(),
-        index: Some(index.name.clone().into()),
+        table: index.table.clone(),
+        index: Some(index.name.clone()),
         ..Written::default()
     };
     let indexes = schema.iter().filter(|one| one.kind == "index");
@@ -275,7 +275,7 @@ fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
         Action::Schema(Ddl::DropColumn { table, .. }) => vec![copy_of(table)],
         Action::Afterwards(Upkeep::Reindex) => {
             let words = tokens(&step.statement.text);
-            let is_named = |name: &String| {
+            let is_named = |name: &str| {
                 let name = tokens(&ident(name));
                 words.iter().any(|(word, _)| name.iter().any(|(name, _)| name == word))
             };

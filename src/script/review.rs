@@ -122,10 +122,10 @@ pub(super) fn review(
 /// Whether `step` removes a table, a view or a column of this `name`.
 fn removes_name(step: &Step, name: &str) -> bool {
     let removed = match step.ddl() {
-        Some(Ddl::DropColumn { column, .. }) => Some(column.as_str()),
+        Some(Ddl::DropColumn { column, .. }) => Some(column),
         _ => freed_name(step),
     };
-    removed.is_some_and(|removed| removed.eq_ignore_ascii_case(name))
+    removed.is_some_and(|removed| removed == name)
 }
 
 /// Makes the changes of `steps` to `schema`. Returns the warnings about single statements.

@@ -208,7 +208,7 @@ impl Runner<'_, '_> {
     fn make_way(&mut self, steps: &[Step], decision: &Decision) -> Result<bool> {
         let mut needs = needs::of_steps(steps);
         let replaced = decision.survey().into_iter().flat_map(cutover::Survey::replaced_tables);
-        needs.extend(replaced.map(|table| (Need::Replace, table.to_owned())));
+        needs.extend(replaced.map(|table| (Need::Replace, table.into())));
         repeating::make_way(self.job, &needs)
     }
 
@@ -381,7 +381,7 @@ impl Runner<'_, '_> {
         }
         if self.ledger.settings.follows {
             let followed = follow::tables(self.job.migration).into_iter();
-            wanted.extend(followed.map(|table| (table, Role::Written)));
+            wanted.extend(followed.map(|table| (table.into(), Role::Written)));
         }
         self.job.turn()?;
         let broken = self.transact(|conn, ledger| {
@@ -447,10 +447,11 @@ impl Runner<'_, '_> {
             ledger.settings.keeps_undo &= !ledger.settings.closes || is_stopping;
             crate::statement::history::complete(conn, migration, options)?;
             relatives.iter().try_for_each(|relatives| relatives.store(conn, ledger))?;
-            let is_followed =
-                |table: &str| followed.iter().any(|name| name.eq_ignore_ascii_case(table));
-            let (kept, ended): (Vec<_>, Vec<_>) =
-                ledger.write_logs.drain(..).partition(|write_log| is_followed(&write_log.table));
+
+            let (kept, ended): (Vec<_>, Vec<_>) = ledger
+                .write_logs
+                .drain(..)
+                .partition(|write_log| followed.contains(&write_log.table));
             ended.iter().try_for_each(|write_log| write_log.remove(conn))?;
             ledger.write_logs = kept;
             ledger.drop_pins(conn)?;

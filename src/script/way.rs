@@ -326,9 +326,8 @@ impl Pending<'_> {
         }
         let replaced = survey.replaced_tables();
         for (at, step) in self.steps.iter().enumerate() {
-            let is_copied = |table: &&str| {
-                survey.computes(at) || replaced.iter().any(|name| name.eq_ignore_ascii_case(table))
-            };
+            let is_copied =
+                |table: &&str| survey.computes(at) || replaced.iter().any(|name| name == table);
             if let Some(table) =
                 find_ended_sets(self.conn, step, self.steps)?.into_iter().find(is_copied)
             {

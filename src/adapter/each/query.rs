@@ -117,8 +117,7 @@ impl Query<'_> {
     }
 
     fn is_column(&self, expression: &str, column: &str) -> bool {
-        ColumnName::parse(expression)
-            .is_some_and(|it| it.fits(self.alias) && it.name.eq_ignore_ascii_case(column))
+        ColumnName::parse(expression).is_some_and(|it| it.fits(self.alias) && it.name == column)
     }
 }
 

@@ -133,9 +133,7 @@ fn about_key(
     batched: &Batched,
     key: ForeignKey,
 ) -> Result<Option<Doubt>, DbError> {
-    let is_written =
-        |table: &str| batched.writes().any(|(name, _)| name.eq_ignore_ascii_case(table));
-    if !is_written(&key.parent) {
+    if !batched.writes().any(|(name, _)| name == key.parent) {
         return Ok(None);
     }
     let triggers = if batched.effects.triggers.is_empty() {
@@ -143,13 +141,13 @@ fn about_key(
     } else {
         application_triggers(scratch)?
     };
-    let (references, keys): (Vec<&str>, Vec<&str>) =
-        key.columns.iter().map(|(from, to)| (from.as_str(), to.as_str())).unzip();
-    let side = |table: &str, columns: &[&str]| {
+    let (references, keys): (Vec<&SqlName>, Vec<&SqlName>) =
+        key.columns.iter().map(|(from, to)| (from, to)).unzip();
+    let side = |table: &SqlName, columns: &[&SqlName]| {
         let mut side = Side::written_directly(batched, table, columns);
         for trigger in triggers.iter().filter(|trigger| !follows_own_row(trigger, &key)) {
             let all = batched.effects.triggers.get(trigger.name.as_str()).into_iter().flatten();
-            for (_, writes) in all.filter(|(name, _)| name.eq_ignore_ascii_case(table)) {
+            for (_, writes) in all.filter(|(name, _)| *name == table) {
                 side.add(writes, columns);
             }
         }
@@ -182,10 +180,10 @@ struct Side {
 
 impl Side {
     /// The writes of `batched` itself, and of the actions of foreign keys.
-    fn written_directly(batched: &Batched, table: &str, columns: &[&str]) -> Self {
+    fn written_directly(batched: &Batched, table: &SqlName, columns: &[&SqlName]) -> Self {
         let mut side = Self::default();
         for (name, writes) in &batched.effects.direct {
-            if name.eq_ignore_ascii_case(table) {
+            if name == table {
                 side.add(writes, columns);
             }
         }
@@ -196,7 +194,7 @@ impl Side {
         side
     }
 
-    fn add(&mut self, writes: &TableWrites, columns: &[&str]) {
+    fn add(&mut self, writes: &TableWrites, columns: &[&SqlName]) {
         let updates = includes_any(writes.updates.iter(), columns);
         self.adds |= writes.inserts || updates;
         self.updates |= updates;
@@ -207,9 +205,9 @@ impl Side {
 /// Whether one of the `written` columns is among `columns`. The rowid may be any of them.
 pub(crate) fn includes_any<'w>(
     mut written: impl Iterator<Item = &'w String>,
-    columns: &[&str],
+    columns: &[&SqlName],
 ) -> bool {
-    written.any(|name| name == "ROWID" || columns.iter().any(|own| own.eq_ignore_ascii_case(name)))
+    written.any(|name| name == "ROWID" || columns.iter().any(|own| *own == name))
 }
 
 /// Whether `trigger` is on one of the two tables of `key`, and names its row's side of that key, as

@@ -182,5 +182,5 @@ fn columns_of_own_row(condition: &str, table: &str) -> BTreeSet<String> {
     };
     let terms = split_terms(condition, "and");
     let pairs = terms.iter().flat_map(|term| ColumnName::parse_equated(term));
-    pairs.filter(|[a, b]| is_own(a, b) || is_own(b, a)).map(|[a, _]| a.name).collect()
+    pairs.filter(|[a, b]| is_own(a, b) || is_own(b, a)).map(|[a, _]| a.name.into()).collect()
 }

@@ -168,13 +168,13 @@ pub(super) fn deferred_keys(scratch: &Connection, step: &Step) -> Result<Vec<For
     if !step.statement.foreign_keys || !defers_all && !deferring.exists()? {
         return Ok(Vec::new());
     }
-    let writes = |table: &str| {
+    let writes = |table: &SqlName| {
         let all = effects.direct.iter().chain(effects.triggers.values().flatten());
-        let found = all.filter(|(name, _)| name.eq_ignore_ascii_case(table));
+        let found = all.filter(|(name, _)| *name == table);
         found.map(|(_, writes)| writes).collect::<Vec<&TableWrites>>()
     };
-    let updates = |writes: &TableWrites, column: &str| {
-        writes.updates.iter().any(|name| name.eq_ignore_ascii_case(column) || name == "ROWID")
+    let updates = |writes: &TableWrites, column: &SqlName| {
+        writes.updates.iter().any(|name| name == column || name == "ROWID")
     };
     let may_violate = |key: &ForeignKey| {
         key.columns.iter().any(|(from, to)| {
@@ -194,17 +194,16 @@ pub(super) fn deferred_keys(scratch: &Connection, step: &Step) -> Result<Vec<For
 /// Whether `step` writes a table of one of `keys`, and so may repair what an earlier statement has violated.
 pub(super) fn may_repair(step: &Step, keys: &[ForeignKey]) -> bool {
     let written = step.effects().into_iter().flat_map(|effects| effects.direct.keys());
-    written.into_iter().any(|table| {
-        let is = |name: &str| name.eq_ignore_ascii_case(table);
-        keys.iter().any(|key| is(&key.child) || is(&key.parent))
-    })
+    written
+        .into_iter()
+        .any(|table| keys.iter().any(|key| key.child == table || key.parent == table))
 }
 
 /// Whether `step` may delete a parent of `key`, and whether it may change a parent's key: itself, or
 /// by triggers and cascades.
 pub fn changes_parents(step: &Step, key: &ForeignKey) -> ParentChanges {
     let is_parent = |table: &str| table == key.parent;
-    let columns: Vec<&str> = key.columns.iter().map(|(_, to)| to.as_str()).collect();
+    let columns: Vec<&SqlName> = key.columns.iter().map(|(_, to)| to).collect();
     let effects = step.effects().into_iter();
     let written = effects.flat_map(|all| all.triggers.values().chain([&all.direct])).flatten();
     let mut changes = ParentChanges::default();

@@ -11,6 +11,7 @@ use crate::db::quote::ident;
 use crate::db::replace::{Collisions, UniqueKey};
 use crate::db::{self, Affinity, DbError, KeyKind, Table};
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::select::{ColumnName, Select, normalize};
 
 impl Batched {
@@ -92,7 +93,7 @@ impl Rows {
         if !select.group.is_empty() {
             let outputs = select.outputs();
             let resolve = |term: &String| {
-                let is_alias = |name: &String| {
+                let is_alias = |name: &SqlName| {
                     select.sources.len() == 1
                         && table.as_ref().is_some_and(|table| table.column(name).is_none())
                 };
@@ -115,7 +116,7 @@ impl Rows {
         let alias = self.first.as_ref().map_or("", |(_, alias)| alias);
         let is_kept = |(term, collation): &(String, String)| {
             key.columns.iter().any(|(column, own)| {
-                let at = written.iter().position(|name| name.eq_ignore_ascii_case(column));
+                let at = written.iter().position(|name| name == column);
                 let value = at.and_then(|at| self.values.get(at));
                 value.is_some_and(|value| normalize(value, alias) == normalize(term, alias))
                     && (own == "BINARY" || own == collation)

@@ -160,8 +160,7 @@ fn group_terms(select: &Select) -> Vec<String> {
     let outputs = select.outputs();
     let resolve = |term: &String| {
         let by_number = term.parse::<usize>().ok().and_then(|n| outputs.get(n.checked_sub(1)?));
-        let by_alias =
-            outputs.iter().find(|one| one.has_alias && one.name.eq_ignore_ascii_case(term));
+        let by_alias = outputs.iter().find(|one| one.has_alias && one.name == term);
         by_number.or(by_alias).map_or(term, |output| &output.expression).clone()
     };
     select.group.iter().map(resolve).collect()

@@ -64,7 +64,7 @@ fn row_tables<'a>(tree: &'a Stmt<'a>) -> Option<Vec<NamedTable<'a>>> {
     match tree {
         Stmt::Update { with: None, tbl_name: name, .. } => {
             let alias = unquoted(name.alias.as_ref().unwrap_or(&name.name).0);
-            Some(vec![NamedTable { name, alias: alias.into() }])
+            Some(vec![NamedTable { name, alias }])
         }
         Stmt::Insert { with: None, body: InsertBody::Select(select, None), .. }
             if select.with.is_none() && select.body.compounds.is_none() =>

@@ -68,7 +68,7 @@ pub(crate) fn empties_columns<'a>(set: &'a Set<'a>) -> impl Iterator<Item = bool
 
 /// Whether NULL is one of the results that `expr` chooses from. A value that is merely computed from a NULL does not count.
 fn names_null(expr: &Expr<'_>) -> bool {
-    let is = |name: &str, other: &str| unquoted(name).eq_ignore_ascii_case(other);
+    let is = |name: &str, other: &str| unquoted(name) == other;
     match expr {
         Expr::Literal(Literal::Null) => true,
         Expr::Case { when_then_pairs, else_expr, .. } => {
@@ -100,7 +100,7 @@ pub(crate) fn order_terms<'a>(select: &'a Select<'a>) -> Vec<&'a Expr<'a>> {
 }
 
 /// The name of a result column without an alias; empty if it has only its text.
-pub(crate) fn column_name(expr: &Expr<'_>) -> String {
+pub(crate) fn column_name(expr: &Expr<'_>) -> SqlName {
     match expr {
         Expr::Id(id) => unquoted(id.0),
         Expr::Name(name) | Expr::Qualified(_, name) | Expr::DoublyQualified(.., name) => {
@@ -108,12 +108,12 @@ pub(crate) fn column_name(expr: &Expr<'_>) -> String {
         }
         Expr::Parenthesized(inner) if inner.len() == 1 => column_name(&inner[0]),
         Expr::Collate(inner, _) => column_name(inner),
-        _ => String::new(),
+        _ => SqlName::default(),
     }
 }
 
 /// The aliases of the result columns of an arm.
-pub(crate) fn aliases(columns: &[ResultColumn<'_>]) -> Vec<String> {
+pub(crate) fn aliases(columns: &[ResultColumn<'_>]) -> Vec<SqlName> {
     let alias = |column: &ResultColumn<'_>| match column {
         ResultColumn::Expr(_, Some(As::As(name) | As::Elided(name))) => Some(unquoted(name.0)),
         _ => None,
@@ -144,14 +144,14 @@ impl<'a> NamedTable<'a> {
         let named = |table: &'a SelectTable<'a>| {
             let SelectTable::Table(name, alias, None) = table else { return None };
             let alias = alias.as_ref().map_or(&name.name, |(As::As(one) | As::Elided(one))| one);
-            Some(Self { name, alias: unquoted(alias.0).into() })
+            Some(Self { name, alias: unquoted(alias.0) })
         };
         from.select.into_iter().chain(joined).map(named).collect()
     }
 
     /// Whether it is `name`, without a schema.
     pub fn is(&self, name: &str) -> bool {
-        self.name.db_name.is_none() && unquoted(self.name.name.0).eq_ignore_ascii_case(name)
+        self.name.db_name.is_none() && unquoted(self.name.name.0) == name
     }
 
     /// Whether `expr` is `column`, alone or after this table's alias.
@@ -160,7 +160,7 @@ impl<'a> NamedTable<'a> {
             Expr::Qualified(table, _) => unquoted(table.0) == self.alias,
             _ => matches!(expr, Expr::Id(_) | Expr::Name(_)),
         };
-        is_own && column_name(expr).eq_ignore_ascii_case(column)
+        is_own && column_name(expr) == column
     }
 }
 

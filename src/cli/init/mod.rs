@@ -20,6 +20,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, Access, Affinity, Sql, Table};
 use crate::job::state::MigrationRow;
 use crate::migration::nearest;
+use crate::text::name::SqlName;
 
 /// Rows that are counted; more are "over" these.
 const ROWS_COUNTED: u64 = 100_000;
@@ -53,7 +54,7 @@ pub fn run(args: &Init, context: &Context) -> Result<Outcome, Failure> {
         None => return list_tables(&conn, &tables, kind, context),
         Some(target) => match split(target, &tables) {
             None => return Err(unknown(target, &tables, db)),
-            Some((table, None)) => return list_tables(&conn, &[table], kind, context),
+            Some((table, None)) => return list_tables(&conn, &[table.into()], kind, context),
             Some((table, Some(column))) => (table, column),
         },
     };
@@ -102,13 +103,13 @@ pub fn run(args: &Init, context: &Context) -> Result<Outcome, Failure> {
 }
 
 /// What somebody may mean by a table: also what will be refused, with the reason.
-fn tables(conn: &Connection) -> Result<Vec<String>, Failure> {
+fn tables(conn: &Connection) -> Result<Vec<SqlName>, Failure> {
     let sql = "SELECT name FROM pragma_table_list WHERE schema = 'main' \
                AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT LIKE '\\_dotfill\\_%' ESCAPE '\\' \
                AND name NOT LIKE '%crsql\\_%' ESCAPE '\\' AND name NOT LIKE '\\_\\_corro\\_%' ESCAPE '\\' \
                ORDER BY name COLLATE NOCASE";
     let mut tables = Vec::new();
-    for name in conn.all("list the tables", sql, [], |row| row.get::<_, String>(0))? {
+    for name in conn.all("list the tables", sql, [], |row| row.get::<_, SqlName>(0))? {
         let relation = crate::db::relation(conn, &name)?;
         tables.extend(relation.is_none_or(|[kind, ..]| kind != "shadow").then_some(name));
     }
@@ -117,9 +118,8 @@ fn tables(conn: &Connection) -> Result<Vec<String>, Failure> {
 
 /// The table that `TABLE` or `TABLE.COLUMN` means, as the schema spells it, and the column. A name may have
 /// dots in it, so the schema decides where the table ends.
-fn split(target: &str, tables: &[String]) -> Option<(String, Option<String>)> {
-    let named =
-        |part: &str| tables.iter().find(|t| t.eq_ignore_ascii_case(unquoted(part))).cloned();
+fn split(target: &str, tables: &[SqlName]) -> Option<(String, Option<String>)> {
+    let named = |part: &str| tables.iter().find(|t| *t == unquoted(part)).map(ToString::to_string);
     if let Some(table) = named(target) {
         return Some((table, None));
     }
@@ -134,9 +134,9 @@ fn unquoted(part: &str) -> &str {
     part.trim_matches(['"', '`', '[', ']'])
 }
 
-fn unknown(target: &str, tables: &[String], db: &Path) -> Failure {
+fn unknown(target: &str, tables: &[SqlName], db: &Path) -> Failure {
     let typed = unquoted(target.split_once('.').map_or(target, |(table, _)| table));
-    let names: Vec<&str> = tables.iter().map(String::as_str).collect();
+    let names: Vec<&str> = tables.iter().map(SqlName::as_str).collect();
     let hint = match nearest(typed, &names) {
         Some(near) => format!("did you mean {}?", ident(near)),
         None => format!("`dotfill init --db {}` lists its tables", word(&db.display().to_string())),
@@ -162,7 +162,7 @@ fn id(table: &str, column: &str, kind: Kind) -> String {
 /// Lists the tables, or the one that was named, with a command that comes next.
 fn list_tables(
     conn: &Connection,
-    names: &[String],
+    names: &[SqlName],
     kind: Kind,
     context: &Context,
 ) -> Result<Outcome, Failure> {
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn the_schema_decides_where_a_table_ends() {
-        let tables = ["users", "Order Details", "a.b", "a"].map(str::to_owned);
+        let tables = ["users", "Order Details", "a.b", "a"].map(SqlName::from);
         for (argument, table, column) in [
             ("users", "users", None),
             ("USERS.Email", "users", Some("Email")),

@@ -117,7 +117,7 @@ impl Calls {
     /// Whether a query that was made from the statement has one of its calls.
     pub fn occur_in(&self, sql: &str) -> bool {
         let sql = sql.to_ascii_lowercase();
-        self.0.sites.iter().any(|site| sql.contains(&site.name))
+        self.0.sites.iter().any(|site| sql.contains(site.name.as_str()))
     }
 
     /// Whether `expression` is the statement's only call, and nothing more.
@@ -256,8 +256,7 @@ impl Found {
         let mut found = vec![None; self.sites.len()];
         for Instruction { address, p4: operand, .. } in bytecode(conn, sql)? {
             let name = operand.rsplit_once('(').unwrap_or_default().0;
-            if let Some(site) = self.sites.iter().find(|site| site.name.eq_ignore_ascii_case(name))
-            {
+            if let Some(site) = self.sites.iter().find(|site| site.name == name) {
                 let first = found[site.number].map_or(address, |(first, _)| first);
                 found[site.number] = Some((first, address));
             }

@@ -22,6 +22,7 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::sql_tokens::tokens;
 use crate::db::{self, DbError, Doing, Sql};
+use crate::text::name::SqlName;
 
 /// The size at which a block of answers ends: one is stored in a short transaction.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -190,11 +191,13 @@ impl Remembered {
     }
 
     /// The functions of the calls in `sql` that are not remembered, and so may store other values each time.
-    pub fn volatile_calls(&self, sql: &str) -> Result<Vec<String>, FunctionError> {
+    pub fn volatile_calls(&self, sql: &str) -> Result<Vec<SqlName>, FunctionError> {
         let Some((_, calls)) = self.find_calls(sql)? else { return Ok(Vec::new()) };
         let all = &calls.0.sites;
         let sites = all.iter().filter(|site| !all[site.twin_of].is_recognisable());
-        Ok(sites.map(|site| self.functions.get(site.function).signature.name.clone()).collect())
+        Ok(sites
+            .map(|site| self.functions.get(site.function).signature.name.as_str().into())
+            .collect())
     }
 
     /// The offsets in `sql` of the calls that are remembered only if they name their row.

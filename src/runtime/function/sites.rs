@@ -5,6 +5,7 @@
 use super::protocol::{Numbers, Signature};
 use super::{FunctionError, Functions};
 use crate::db::sql_tokens::{Token, items, spelling, tokens};
+use crate::text::name::SqlName;
 
 /// A site's name is this, its number, an underscore, and the function's name.
 pub(super) const PREFIX: &str = "_dotfill_call_";
@@ -28,7 +29,7 @@ const BEFORE_OTHER_NAMES: [&str; 8] =
 pub(super) struct Site {
     pub number: usize,
     /// The name under which the site is registered.
-    pub name: String,
+    pub name: SqlName,
     /// An index into the pool's functions.
     pub function: usize,
     pub numbers: Numbers,
@@ -136,7 +137,7 @@ pub(super) fn rewrite(
             let is_quoted = sql[place.start..].starts_with(['"', '`', '[']);
             sites.push(Site {
                 number,
-                name: format!("{prefix}{}", signature.name.to_ascii_lowercase()),
+                name: format!("{prefix}{}", signature.name.to_ascii_lowercase()).into(),
                 function,
                 numbers: functions.get(function).pool.source().numbers(),
                 offset: place.start,

@@ -189,7 +189,7 @@ struct Node<'c> {
     conn: &'c Connection,
     present: Vec<CreateIndex>,
     recorded: Vec<CreateIndex>,
-    recorded_tables: Vec<String>,
+    recorded_tables: Vec<SqlName>,
     /// `None` if the agent was not found, or they cannot be read.
     files: Option<SchemaFiles>,
     started_at: Option<SystemTime>,
@@ -244,13 +244,12 @@ impl Facts<'_> {
 impl<'c> Node<'c> {
     fn read(conn: &'c Connection, config: Option<&Path>) -> Result<Self, DbError> {
         let agent = find_agent(conn, config)?;
-        let parse = |all: Vec<(String, String)>| -> Vec<CreateIndex> {
-            all.iter().filter_map(|(_, sql)| CreateIndex::parse(sql)).collect()
-        };
+        let present = Objects::indexes(conn).defined().definitions()?;
+        let indexes = recorded(conn, "index")?;
         Ok(Self {
             conn,
-            present: parse(Objects::indexes(conn).defined().named_definitions()?),
-            recorded: parse(recorded(conn, "index")?),
+            present: present.iter().filter_map(|sql| CreateIndex::parse(sql)).collect(),
+            recorded: indexes.iter().filter_map(|(_, sql)| CreateIndex::parse(sql)).collect(),
             recorded_tables: recorded(conn, "table")?.into_iter().map(|(name, _)| name).collect(),
             files: agent.as_ref().and_then(Agent::schema_files),
             started_at: agent.as_ref().and_then(Agent::started_at),
@@ -325,10 +324,10 @@ impl<'c> Node<'c> {
             return Ok(Some(movement(written, problem)));
         }
         // The agent leaves alone a table that its files lack.
-        let is_its_table = |name: &String| name == index.table;
+
         let is_managed = match &self.files {
             Some(_) => table_file.is_some(),
-            None => facts.build.is_some() || self.recorded_tables.iter().any(is_its_table),
+            None => facts.build.is_some() || self.recorded_tables.contains(&index.table),
         };
         if is_managed { self.find_step(facts, &below) } else { Ok(None) }
     }

@@ -70,8 +70,8 @@ impl ComputedIndex {
     ) -> Result<Option<Self>, DbError> {
         let define = |kind: &str, name: &str, sql: &str| Definition {
             kind: kind.to_owned(),
-            name: name.to_owned(),
-            table: table.to_owned(),
+            name: name.into(),
+            table: table.into(),
             sql: sql.to_owned(),
         };
         let create = db::definition(conn, "table", table)?.unwrap_or_default();
@@ -81,11 +81,7 @@ impl ComputedIndex {
 
     fn built(&self) -> Written {
         let Definition { name, table, .. } = &self.0[1];
-        Written {
-            table: table.clone().into(),
-            index: Some(name.clone().into()),
-            ..Written::default()
-        }
+        Written { table: table.clone(), index: Some(name.clone()), ..Written::default() }
     }
 }
 
@@ -119,7 +115,7 @@ impl ValueCheck {
             "{problem}. The application could find the index malformed, so dotfill has not stored that entry; correct the row and \
              repeat the command, or {remedy}; --ignore-sqlite-version proceeds anyway"
         );
-        Err(RunError::Index { index: name, table, problem })
+        Err(RunError::Index { index: name.into(), table: table.into(), problem })
     }
 }
 
@@ -168,12 +164,12 @@ impl WrittenRows {
 
 /// The written rows of each guarded table, with its name.
 #[derive(Clone, Default)]
-struct Writes(Arc<Mutex<Vec<(String, WrittenRows)>>>);
+struct Writes(Arc<Mutex<Vec<(SqlName, WrittenRows)>>>);
 
 impl Writes {
     fn note(&self, table: &str, add: impl FnOnce(&mut WrittenRows)) {
         let mut all = self.0.lock();
-        if let Some((_, rows)) = all.iter_mut().find(|(name, _)| name.eq_ignore_ascii_case(table)) {
+        if let Some((_, rows)) = all.iter_mut().find(|(name, _)| name == table) {
             add(rows);
         }
     }
@@ -242,12 +238,12 @@ impl WriteGuard {
     ) -> Result<Option<Self>, DbError> {
         let of_kind =
             |kind: &'static str| expected.iter().filter(move |object| object.kind == kind);
-        let mut tables = HashMap::<SqlName, Vec<&Definition>>::new();
+        let mut tables = HashMap::<&SqlName, Vec<&Definition>>::new();
         for table in of_kind("table") {
-            tables.entry(table.name.as_str().into()).or_default().push(table);
+            tables.entry(&table.name).or_default().push(table);
         }
         let is_guarded = |index: &Definition| {
-            let namesakes = tables.get(&index.table.as_str().into());
+            let namesakes = tables.get(&index.table);
             namesakes.into_iter().flatten().any(|table| is_computed(table, index))
         };
         if !of_kind("index").any(is_guarded) {
@@ -275,7 +271,7 @@ impl WriteGuard {
             self.read_schema(conn, schema_version)?;
             self.rows.replace_triggers(conn, &self.list_tables())?;
         }
-        let empty = |table: &str| (table.to_owned(), WrittenRows::default());
+        let empty = |table: &str| (table.into(), WrittenRows::default());
         *self.rows.0.lock() = self.list_tables().into_iter().map(empty).collect();
         let writes = self.rows.clone();
         let note = move |action: Action, database: &str, table: &str, rowid: i64| {

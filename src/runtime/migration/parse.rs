@@ -10,6 +10,7 @@ use super::{
     MigrationError, MigrationId, OldWrites, OnError, OnFailure, OrSetChange, SetFormat, SetSource,
     Strategy,
 };
+use crate::text::name::SqlName;
 
 /// Parses and validates `text`.
 pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationError> {
@@ -279,7 +280,7 @@ fn using(s: &mut Section<'_>) -> Option<String> {
 
 /// What a section names: the line, the key, the name, and whether the change makes or fills it. A column is
 /// named with its table before a NUL.
-type Name = (usize, &'static str, String, bool);
+type Name = (usize, &'static str, SqlName, bool);
 
 /// Nothing is made or filled twice, and what one change makes or fills no other one works on. `SQLite` keeps
 /// tables, views and indexes in one space of names, without regard to ASCII case.
@@ -305,9 +306,8 @@ fn check_names(s: &mut Section<'_>, names: &mut Vec<Name>, change: &Change) {
         ],
     };
     for (key, name, made) in used {
-        let clash = names.iter().find(|(_, _, other, other_made)| {
-            (made || *other_made) && other.eq_ignore_ascii_case(&name)
-        });
+        let clash =
+            names.iter().find(|(_, _, other, other_made)| (made || *other_made) && *other == name);
         if let Some((line, other, ..)) = clash {
             let name = quoted(name.rsplit('\0').next().unwrap_or_default());
             s.refuse(
@@ -318,6 +318,6 @@ fn check_names(s: &mut Section<'_>, names: &mut Vec<Name>, change: &Change) {
                 ),
             );
         }
-        names.push((s.line(key), key, name, made));
+        names.push((s.line(key), key, name.into(), made));
     }
 }

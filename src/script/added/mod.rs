@@ -134,20 +134,18 @@ impl<'m> Additions<'m> {
     }
 
     fn has_column(&self, of: &str, name: &str) -> bool {
-        self.columns().any(|(table, column)| {
-            table.eq_ignore_ascii_case(of) && column.eq_ignore_ascii_case(name)
-        })
+        self.columns().any(|(table, column)| table == of && column == name)
     }
 
-    fn tables(&self) -> impl Iterator<Item = &str> {
+    fn tables(&self) -> impl Iterator<Item = &SqlName> {
         self.added
             .iter()
-            .filter_map(|one| if let Added::Table(name) = one { Some(name.as_str()) } else { None })
+            .filter_map(|one| if let Added::Table(name) = one { Some(name) } else { None })
     }
 
-    fn columns(&self) -> impl Iterator<Item = (&str, &str)> {
+    fn columns(&self) -> impl Iterator<Item = (&SqlName, &SqlName)> {
         self.added.iter().filter_map(|one| match one {
-            Added::Column { table, column } => Some((table.as_str(), column.as_str())),
+            Added::Column { table, column } => Some((table, column)),
             _ => None,
         })
     }
@@ -161,14 +159,16 @@ impl<'m> Additions<'m> {
     }
 
     /// Whether a statement or a trigger of the file may write the new table or column `name`.
-    fn may_write(&self, name: &str) -> bool {
+    fn may_write(&self, name: &SqlName) -> bool {
         let writes = |statement: &&Statement| {
             statement.action == Action::Rows && statement.text.mentions(&[name])
         };
         self.effective().iter().any(writes)
-            || self.footprint.triggered.iter().any(|(_, table, column)| {
-                column.as_ref().unwrap_or(table).eq_ignore_ascii_case(name)
-            })
+            || self
+                .footprint
+                .triggered
+                .iter()
+                .any(|(_, table, column)| column.as_ref().unwrap_or(table) == name)
     }
 
     /// An index, a view or a trigger that has the name of one of the file's, and another definition.
@@ -203,7 +203,7 @@ impl<'m> Additions<'m> {
             Added::Other { kind, name, .. } if kind == "view" => Some(name.as_str()),
             _ => None,
         });
-        let relations: Vec<&str> = self.tables().chain(views).collect();
+        let relations: Vec<&str> = self.tables().map(SqlName::as_str).chain(views).collect();
         if relations.is_empty() {
             return Ok(None);
         }

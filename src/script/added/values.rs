@@ -24,6 +24,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 pub(super) const WHAT: &str = "compute the values of the file again";
 
@@ -34,7 +35,7 @@ const ONLY_DEFAULTS: &str = " (each is NULL or the default: either the row was i
 /// A new column that stores values, and its default as a literal.
 pub(super) struct NewColumn {
     pub table: Table,
-    pub name: String,
+    pub name: SqlName,
     default: String,
 }
 
@@ -57,13 +58,13 @@ impl Additions<'_> {
             let quote = |sql: &String| conn.value(WHAT, &format!("SELECT quote({sql})"), []).ok();
             let default =
                 column.default.as_ref().and_then(quote).unwrap_or_else(|| "NULL".to_owned());
-            columns.push(NewColumn { name: column.name.to_string(), default, table });
+            columns.push(NewColumn { name: column.name.clone(), default, table });
         }
         Ok(columns)
     }
 
     /// Its tables, but those search indexes whose content is in another table.
-    pub(super) fn stored_tables(&self, conn: &Connection) -> Result<Vec<&str>, DbError> {
+    pub(super) fn stored_tables(&self, conn: &Connection) -> Result<Vec<&SqlName>, DbError> {
         let mut tables = Vec::new();
         for name in self.tables() {
             let sql = Objects::tables(conn).named(name).definitions()?.pop().unwrap_or_default();
@@ -115,7 +116,7 @@ impl Additions<'_> {
         &self,
         (conn, live): (&Connection, &Connection),
         columns: &[NewColumn],
-        tables: &[&str],
+        tables: &[&SqlName],
         functions: &Remembered,
     ) -> Result<Option<String>> {
         let mut filled = Vec::new();
@@ -141,7 +142,8 @@ impl Additions<'_> {
         for column in &filled {
             self.copy_without_new_values(conn, &column.table)?;
         }
-        let skipped: Vec<&str> = self.tables().filter(|name| !tables.contains(name)).collect();
+        let skipped = self.tables().filter(|name| !tables.contains(name));
+        let skipped: Vec<&str> = skipped.map(SqlName::as_str).collect();
         for statement in self.effective().into_iter().filter(|one| !one.text.mentions(&skipped)) {
             self.copy_looked_up((conn, live), statement)?;
             if self.is_needed(conn, statement)? {

@@ -40,7 +40,7 @@ pub(crate) trait LockedStep {
 
 /// Whether the clock table of `table` has a copy.
 pub(super) fn copies_clock(survey: &Survey, table: &str) -> bool {
-    survey.copied().any(|(name, ..)| name.eq_ignore_ascii_case(&CrTable::clock_name(table)))
+    survey.copied().any(|(name, ..)| name == CrTable::clock_name(table))
 }
 
 pub(super) struct Switch<'s> {

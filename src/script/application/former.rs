@@ -40,7 +40,7 @@ impl FormerSchema {
             Self::EndsAt(rowid) => rowid,
         };
         let define = |object: Object| {
-            let (name, table) = (object.name.to_string(), object.table.to_string());
+            let (name, table) = (object.name.clone(), object.table.clone());
             let sql = object.sql.filter(|_| is_application_trigger(&name))?;
             Some(Definition { kind: object.kind, name, table, sql })
         };

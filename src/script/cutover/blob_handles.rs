@@ -11,6 +11,7 @@ use crate::db::quote::{chain, ident};
 use crate::db::{Affinity, Column, DbError, KeyKind, Range, Sql, Table};
 use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Operation, Role};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "look for blobs";
 
@@ -52,7 +53,7 @@ pub(crate) fn may_hold_blobs(
 }
 
 /// The tables whose rows a cut-over copies, by their names before the file, each with the first step that makes it do so.
-pub(crate) fn list_copied(survey: &Survey) -> Vec<(usize, &str)> {
+pub(crate) fn list_copied(survey: &Survey) -> Vec<(usize, &SqlName)> {
     let plan = &survey.plan;
     let first_step = |at: ObjectId| {
         let (is_computed, is_dropped) = (plan.computed.contains(&at), plan.objects[at].is_dropped);
@@ -66,7 +67,7 @@ pub(crate) fn list_copied(survey: &Survey) -> Vec<(usize, &str)> {
         let step = plan.operations.iter().find(copies).map(|operation| operation.step.index());
         step.or(is_computed.then_some(0))
     };
-    let copied = |at| Some((first_step(at)?, plan.objects[at].former_name.as_deref()?));
+    let copied = |at| Some((first_step(at)?, plan.objects[at].former_name.as_ref()?));
     plan.objects.keys().filter_map(copied).collect()
 }
 

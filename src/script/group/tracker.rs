@@ -19,6 +19,7 @@ use super::usage::{ColumnName, Columns, Tables, Usage};
 use crate::db::schema::{Object, Objects};
 use crate::db::{DbError, Sql};
 use crate::migration::script::{Action, ParsedSql};
+use crate::text::name::SqlName;
 
 /// What the earlier statements of a deploy mean for the later ones.
 #[derive(Clone, Debug, Default)]
@@ -45,11 +46,11 @@ struct Noting<'n> {
 
 impl Tracker {
     /// For a deploy that begins on the database `conn`, whose `ignored` tables only a tool writes.
-    pub fn new(conn: &Connection, ignored: &[String]) -> Result<Self, DbError> {
+    pub fn new(conn: &Connection, ignored: &[SqlName]) -> Result<Self, DbError> {
         let objects = Objects::of(conn).kinds(&["table", "view"]);
         let mut live =
             objects.not_prefixed("_dotfill").not_prefixed("sqlite_").lowercase_names()?;
-        live.retain(|name| !ignored.iter().any(|table| table.eq_ignore_ascii_case(name)));
+        live.retain(|name| !ignored.iter().any(|table| table == name));
         Ok(Self { live: live.into_iter().collect(), ..Self::default() })
     }
 

@@ -16,6 +16,7 @@ use crate::job::options::RunOptions;
 use crate::locked::estimate;
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::trigger::{CreateTrigger, Event};
 
 /// A shorter lock is not worth a word.
@@ -249,9 +250,7 @@ impl Dependents<'_> {
         followed: Option<&ForeignKey>,
     ) -> Vec<Branch> {
         let deletes = self.batched.verb == Verb::Delete;
-        let is_set = |column: &str| {
-            self.batched.query.sets.iter().any(|set| set.eq_ignore_ascii_case(column))
-        };
+        let is_set = |column: &SqlName| self.batched.query.sets.iter().any(|set| set == column);
         let acts = |key: &&ForeignKey| {
             let action = if deletes { key.on_delete } else { key.on_update };
             action != Action::Check

@@ -37,6 +37,7 @@ use crate::runner::log::capture;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::{self, ReplicatedTables, Unit};
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 use crate::warning::Concern;
 
 /// Marks the units that run online, and warns of each other one that is expected to exceed
@@ -50,7 +51,7 @@ pub(crate) fn check_locks(
     options: &RunOptions,
 ) -> Result<()> {
     let (limit, mut at) = (options.sql.effective_max_lock(), 0);
-    let mut fresh: Vec<String> = Vec::new();
+    let mut fresh: Vec<SqlName> = Vec::new();
     let mut tables = ReplicatedTables::read(conn)?;
     let runs_in_place = ledger.is_altering()
         || steps.iter().any(|step| replicated::begins_unit(conn, step).unwrap_or(false));
@@ -68,7 +69,7 @@ pub(crate) fn check_locks(
         }
         for call in steps[at].statement.control_calls() {
             match call.control {
-                Control::AsCrr => fresh.push(call.table.into()),
+                Control::AsCrr => fresh.push(call.table),
                 Control::AsTable => fresh.retain(|table| table != call.table),
                 _ => {}
             }

@@ -29,6 +29,7 @@ use crate::runner::reading::Reading;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Body, Clauses};
+use crate::text::name::SqlName;
 
 /// The time between two looks for new writes.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -47,8 +48,8 @@ fn updates(migration: &Migration) -> Vec<(usize, &Statement, &Clauses)> {
 }
 
 /// The tables that following a file tracks.
-pub(crate) fn tables(migration: &Migration) -> Vec<String> {
-    updates(migration).into_iter().map(|(.., clauses)| clauses.table.to_string()).collect()
+pub(crate) fn tables(migration: &Migration) -> Vec<SqlName> {
+    updates(migration).into_iter().map(|(.., clauses)| clauses.table.clone()).collect()
 }
 
 /// Refuses a file that cannot be followed.

@@ -21,7 +21,7 @@ pub(crate) struct Parents(Vec<Lookup>);
 
 #[derive(Clone)]
 struct Lookup {
-    parent: String,
+    parent: SqlName,
     sql: String,
     /// For each parameter, the number of its value in a proposal.
     columns: Vec<usize>,
@@ -52,7 +52,7 @@ impl Parents {
             let equal = all(key.columns.iter().map(|(_, parent)| format!("{} = ?", ident(parent))));
             let sql = format!("SELECT 1 FROM main.{} WHERE {equal}", ident(&key.parent));
             (!is_written && conn.prepare_cached(&sql).is_ok()).then_some(Lookup {
-                parent: key.parent.into(),
+                parent: key.parent,
                 sql,
                 columns,
             })
@@ -62,8 +62,7 @@ impl Parents {
 
     /// Whether the statement finds a parent in another row than the one that it goes through.
     pub fn are_looked_up_by(&self, batched: &Batched) -> bool {
-        let is_read =
-            |table: &String| self.0.iter().any(|key| key.parent.eq_ignore_ascii_case(table));
+        let is_read = |table: &String| self.0.iter().any(|key| key.parent == table);
         batched.other_reads.keys().any(is_read)
     }
 

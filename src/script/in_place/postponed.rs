@@ -50,7 +50,7 @@ impl Index {
         let is_plain = !form.is_unique && !index_may_fail(&step.sql);
         (is_plain && step.is_effective && step.rebuild.is_none()).then(|| Self {
             body: ParsedSql::new(form.body),
-            first_column: form.first_column().map(str::to_owned),
+            first_column: form.first_column().map(ToString::to_string),
             name: form.name,
             table: form.table,
         })
@@ -148,12 +148,12 @@ fn ends_wait(position: usize, (at, done): (usize, &Statement)) -> bool {
 }
 
 /// The names of the indexes that earlier `steps` create, and that do not exist yet while `steps[at]` writes many rows.
-pub(crate) fn list_waiting(steps: &[Step], at: usize) -> Vec<String> {
+pub(crate) fn list_waiting(steps: &[Step], at: usize) -> Vec<SqlName> {
     let waiting = (at.saturating_sub(STATEMENTS_MAX)..at).filter_map(|position| {
         let index = Index::created_by(&steps[position])?;
         let mut done = steps[..=position].iter().map(|step| &step.statement).enumerate();
         let waits = position + index.delay(&steps[position + 1..], &|_, _| true) >= at;
-        (waits && !done.any(|done| ends_wait(position, done))).then(|| index.name.into())
+        (waits && !done.any(|done| ends_wait(position, done))).then_some(index.name)
     });
     waiting.collect()
 }
@@ -220,14 +220,13 @@ fn is_named_in_schema(conn: &Connection, index: &Index) -> Result<bool, DbError>
 /// that `step` reads.
 fn reads_only_rows(conn: &Connection, step: &Step, earlier: &[Step]) -> Result<bool, DbError> {
     for name in step.reads().keys() {
-        let is_it = |other_name: &str| other_name.eq_ignore_ascii_case(name);
         let creator = earlier
             .iter()
-            .find(|earlier_step| earlier_step.given_name().is_some_and(|given| is_it(&given)));
+            .find(|earlier_step| earlier_step.given_name().is_some_and(|given| given == name));
         let is_ordinary = match (db::relation(conn, name)?, creator) {
             (Some([kind, ..]), _) => kind == "table" || kind == "view",
             (None, Some(creator)) => !creator.sql.creates_virtual_table(),
-            (None, None) => ROW_FUNCTIONS.into_iter().any(is_it),
+            (None, None) => ROW_FUNCTIONS.iter().any(|it| it.eq_ignore_ascii_case(name)),
         };
         if !is_ordinary || name.starts_with("sqlite_") {
             return Ok(false);

@@ -20,6 +20,7 @@ use crate::job::options::RunOptions;
 use crate::locked::estimate::{self, ratio};
 use crate::migration::Migration;
 use crate::text::index::CreateIndex;
+use crate::text::name::SqlName;
 use crate::warning::{Concern, RunWarning};
 
 /// No table of a smaller database takes long to read.
@@ -232,7 +233,7 @@ pub(super) fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
 fn adds_index(step: &Step, key: &ForeignKey) -> bool {
     let begins_with_key = || {
         let index = CreateIndex::parse(&step.sql);
-        let first = index.as_ref().and_then(CreateIndex::first_column).unwrap_or_default();
+        let first = index.as_ref().and_then(CreateIndex::first_column).map_or("", SqlName::as_str);
         key.columns.iter().any(|(column, _)| column == first)
     };
     step.indexed_table().is_some_and(|table| table == key.child) && begins_with_key()

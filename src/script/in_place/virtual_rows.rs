@@ -34,6 +34,7 @@ use crate::runner::Runner;
 use crate::runner::reading::Reading;
 use crate::statement::ledger::{Current, Ledger};
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::table::CreateVirtualTable;
 
 const WHAT: &str = "run a statement on a virtual table";
@@ -69,7 +70,7 @@ pub(crate) fn mark(
     for at in 0..steps.len() {
         let Some(walk) = Walk::of(&steps[at]) else { continue };
         // `conflicts::virtual_tables` compares such a table in the transaction that empties it.
-        let is_table = |name: &String| name.eq_ignore_ascii_case(walk.table);
+        let is_table = |name: &String| name == walk.table;
         let copies = |step: &Step| step.reads().keys().any(is_table) && !step.changes(walk.table);
         steps[at].walks_virtual_table = at == 0 && ledger.virtual_rowids().is_some()
             || walk.can_divide_table(conn)?
@@ -106,7 +107,7 @@ type Rowids = (i64, i64);
 
 struct Walk<'s> {
     step: &'s Step,
-    table: &'s str,
+    table: &'s SqlName,
     verb: Verb,
     condition: &'s str,
     /// The columns that it sets, with their values.

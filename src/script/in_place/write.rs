@@ -330,7 +330,7 @@ impl<'w> Writer<'w> {
         if feeds && self.capture.take().is_some() {
             capture::uninstall(conn)?;
         } else if !feeds && self.capture.is_none() {
-            let colliding = self.finds_collisions.then_some(self.batched.clauses.table.as_str());
+            let colliding = self.finds_collisions.then_some(&self.batched.clauses.table);
             let recorded = self.batched.recorded_writes(conn)?;
             let mut capture = Capture::install(conn, &recorded, colliding.as_slice())?;
             capture.added_columns.clone_from(&runner.ledger.undo.added_columns);

@@ -170,8 +170,7 @@ fn write_rows(
         && !step.sql.clauses().replaces()
         && effects.triggers.is_empty();
     let plain_plan = may_change_plan.then(plan).transpose()?;
-    let capture =
-        Capture::install(conn, &writes, may_replace.then_some(table.as_str()).as_slice())?;
+    let capture = Capture::install(conn, &writes, may_replace.then_some(table).as_slice())?;
     let mut capture = capture.with_side_effects(conn, effects, &writes)?;
     capture.added_columns.clone_from(&ledger.undo.added_columns);
     let is_slowed = plain_plan.is_some() && plain_plan != Some(plan()?);

@@ -209,7 +209,7 @@ fn may_miss_blob_handle(
     let began = Instant::now();
     let is_late = || is_preview && began.elapsed() >= PREVIEW_SEARCH_TIME;
     let must_end = || is_cancelled(&pending.options.cancel) || is_late();
-    for name in survey.replaced_tables() {
+    for name in &survey.replaced_tables() {
         if pending.schema.is_some() && !db::has_table(pending.conn, name)? {
             continue;
         }
@@ -225,7 +225,7 @@ fn may_miss_blob_handle(
 
 fn shares_tables(pending: &Pending<'_>, survey: &Survey) -> Result<bool, DbError> {
     let Pending { conn, ledger, .. } = *pending;
-    for name in survey.replaced_tables() {
+    for name in &survey.replaced_tables() {
         let ours = Objects::of(conn).on_table(name).prefixed("_dotfill_");
         let ours = ours.not_prefixed(&format!("_dotfill_watch_{}_", ledger.n));
         if ours.not_prefixed(&crate::cutover::prefix(ledger.n)).exists()? {

@@ -10,6 +10,7 @@ use crate::db::{self, DbError, Doing, Table};
 use crate::job::report::planned::{IndexWays, StatementPlan};
 use crate::locked::estimate::ratio;
 use crate::migration::script::Ddl;
+use crate::text::name::SqlName;
 
 /// How many times as long as `SQLite` in memory a cut-over takes to copy rows, and to build their indexes. It also
 /// verifies both, and writes them to the disk.
@@ -36,29 +37,26 @@ pub(super) fn charge_copies(
 ) -> Result<Vec<f64>, DbError> {
     let inherited = &survey.map_or_default(|survey| survey.plan.inherited_indexes());
     // The present name of each copy, and the number of the first step that writes it.
-    let mut copies: Vec<(String, usize)> = Vec::new();
+    let mut copies: Vec<(SqlName, usize)> = Vec::new();
     for (at, step) in steps.iter().enumerate() {
         let renames = matches!(step.ddl(), Some(Ddl::RenameTable { .. }));
         if !survey.map_or(step.rebuild.is_some(), |survey| renames || survey.computes(at)) {
             continue;
         }
-        let is_copied = |copies: &[(String, usize)], table: &str| {
-            copies.iter().any(|(name, _)| name.eq_ignore_ascii_case(table))
-        };
-        let mut written: Vec<String> = Vec::new();
+        let is_copied =
+            |copies: &[(SqlName, usize)], table: &str| copies.iter().any(|(name, _)| name == table);
+        let mut written: Vec<SqlName> = Vec::new();
         match (step.batched(), step.ddl()) {
             // A full-text table is charged below.
             (Some(batched), _) if batched.target.is_some() => {
-                written.extend(batched.writes().map(|(table, _)| table.clone()));
+                written.extend(batched.writes().map(|(table, _)| table.as_str().into()));
             }
-            (_, Some(Ddl::DropColumn { table, .. })) => written.push(table.to_string()),
+            (_, Some(Ddl::DropColumn { table, .. })) => written.push(table.clone()),
             (_, Some(Ddl::RenameTable { from, to })) => {
                 let renamed = copies.iter_mut().filter(|(name, _)| name == from);
-                renamed.for_each(|(name, _)| *name = to.to_string());
+                renamed.for_each(|(name, _)| name.clone_from(to));
             }
-            _ => written.extend(
-                step.indexed_table().map(String::from).filter(|table| is_copied(&copies, table)),
-            ),
+            _ => written.extend(step.indexed_table().filter(|table| is_copied(&copies, table))),
         }
         // SQLite rewrites each record to drop a column, and the trial has measured that on one thread.
         let computing = match step.ddl() {
@@ -80,8 +78,8 @@ pub(super) fn charge_copies(
             let bytes = by_search_copy(sample, name, scale)?;
             (planned[at].bytes_written, planned[at].bytes_written_beside_writers) =
                 (bytes, bytes + bytes / 4);
-        } else if copies.iter().all(|(other, _)| !other.eq_ignore_ascii_case(name)) {
-            copies.push((name.to_owned(), at));
+        } else if copies.iter().all(|(other, _)| other != name) {
+            copies.push((name.clone(), at));
         }
     }
     let stores_rows = survey.is_none_or(|survey| !survey.plan.keeps_records());

@@ -19,6 +19,7 @@ use crate::job::report::FillMethod;
 use crate::job::thresholds::thresholds;
 use crate::locked::estimate::ratio;
 use crate::pages::{self, Obstacle, Tree, find_obstacle_to_update};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "find out whether pages can be edited";
 
@@ -30,7 +31,7 @@ impl Fill {
     /// `None` for other statements.
     pub fn judge(
         live: &Connection,
-        (sample, postponed): (&Sample, &[String]),
+        (sample, postponed): (&Sample, &[SqlName]),
         (step, method): (&Step, &Method),
     ) -> Result<Option<Self>, DbError> {
         let is_tried = step.online_alter.is_none() && !sample.lacks_a_change;
@@ -96,7 +97,7 @@ fn time_edits(
 fn find_obstacle_in_schema(
     conn: &Connection,
     (step, batched): (&Step, &Batched),
-    postponed: &[String],
+    postponed: &[SqlName],
 ) -> Result<Option<Obstacle>, DbError> {
     let Some(table) = &batched.target else { return Ok(None) };
     let mut dropped = Vec::new();

@@ -25,6 +25,7 @@ use crate::locked::estimate::ratio;
 use crate::migration::script::ParsedSql;
 use crate::statement::key::Key;
 use crate::statement::ledger::AddedColumn;
+use crate::text::name::SqlName;
 
 /// How many rows of a table are copied (`ROWS`), and in how many runs of neighbouring rows (`RUNS`).
 const ROWS: u64 = 4000;
@@ -131,37 +132,44 @@ impl Sample {
         };
         crate::connection::enforce_foreign_keys(&sample.conn, false)?;
         db::fire_triggers(&sample.conn, false)?;
-        let (mut changed, mut looked_up): (Vec<String>, Vec<String>) = Default::default();
+        let (mut changed, mut looked_up): (Vec<SqlName>, Vec<SqlName>) = Default::default();
         for step in steps {
             changed.extend(
-                step.effects().into_iter().flat_map(|effects| effects.direct.keys().cloned()),
+                step.effects()
+                    .into_iter()
+                    .flat_map(|effects| effects.direct.keys().map(|name| name.as_str().into())),
             );
             let by_triggers =
                 step.effects().into_iter().flat_map(|effects| effects.triggers.values().flatten());
             changed.extend(
-                by_triggers.filter(|_| extent != Extent::Quick).map(|(name, _)| name.clone()),
+                by_triggers
+                    .filter(|_| extent != Extent::Quick)
+                    .map(|(name, _)| name.as_str().into()),
             );
-            changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(ToString::to_string));
-            changed.extend(step.indexed_table().map(String::from));
-            changed
-                .extend(step.statement.control_calls().into_iter().map(|call| call.table.into()));
-            changed.extend(step.sql.content_table());
+            changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).cloned());
+            changed.extend(step.indexed_table());
+            changed.extend(step.statement.control_calls().into_iter().map(|call| call.table));
+            changed.extend(step.sql.content_table().map(SqlName::from));
             if step.sql.is_search_command() {
                 let definition = db::definition(source, "table", &step.sql.clauses().table)?;
-                changed.extend(definition.and_then(|sql| ParsedSql::new(sql).content_table()));
+                changed.extend(
+                    definition
+                        .and_then(|sql| ParsedSql::new(sql).content_table())
+                        .map(SqlName::from),
+                );
             }
             match &step.how {
                 How::Batched { batched, .. } => {
-                    changed.extend(batched.driver().map(|driver| driver.name.to_string()));
-                    looked_up.extend(batched.other_reads.keys().cloned());
+                    changed.extend(batched.driver().map(|driver| driver.name.clone()));
+                    looked_up.extend(batched.other_reads.keys().map(|name| name.as_str().into()));
                 }
-                How::Plain { reads, .. } => looked_up.extend(reads.keys().cloned()),
+                How::Plain { reads, .. } => {
+                    looked_up.extend(reads.keys().map(|name| name.as_str().into()));
+                }
                 How::Afterwards => {}
             }
         }
-        let has = |names: &[String], name: &str| {
-            names.iter().any(|listed_name| listed_name.eq_ignore_ascii_case(name))
-        };
+
         let mut is_attached = false;
         for name in changed.iter().chain(&looked_up).filter(|name| !name.starts_with("sqlite_")) {
             let table = Table::read_to_index(source, name)
@@ -169,12 +177,12 @@ impl Sample {
                 .filter(|_| !sample.scales.contains_key(&name.to_ascii_lowercase()));
             let Some(table) = table else { continue };
             let rows = table.count_rows(source)?;
-            let is_lookup = has(&looked_up, name);
+            let is_lookup = looked_up.contains(name);
             let wanted =
                 if is_exact || is_lookup && rows <= LOOKUP_ROWS { rows } else { rows.min(ROWS) };
             let mut read_in_place = |sample: &Self| {
                 let is_possible = is_lookup
-                    && !has(&changed, name)
+                    && !changed.contains(name)
                     && lookups::needs_no_copy(source, &table.name, steps)?;
                 is_attached = is_attached || is_possible && sample.attach(db);
                 if is_possible && is_attached {

@@ -37,6 +37,7 @@ use crate::runner::conflicts::left::shown;
 use crate::runner::log::capture::{self, Capture};
 use crate::statement::key::{Key, bind, values};
 use crate::statement::ledger::AddedColumn;
+use crate::text::name::SqlName;
 
 /// The rows that are shown of each statement.
 const SHOWN: usize = 3;
@@ -157,7 +158,7 @@ pub(super) struct Counted<'c> {
     pub is_grouped: bool,
     pub cascade: Option<&'c Cascade>,
     /// The indexes that are built after it, if it runs in place.
-    pub postponed: &'c [String],
+    pub postponed: &'c [SqlName],
     /// How it stores its rows, if it is an `UPDATE` in place.
     pub fill: Option<&'c Fill>,
 }
@@ -385,7 +386,7 @@ fn try_storing(
         }
         _ => None,
     };
-    let colliding = batched.may_replace().then_some(batched.clauses.table.as_str());
+    let colliding = batched.may_replace().then_some(&batched.clauses.table);
     let mut capture = feed
         .is_none()
         .then(|| Capture::install(conn, &batched.effects.direct, colliding.as_slice()))

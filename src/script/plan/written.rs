@@ -30,6 +30,7 @@ use crate::migration::script::Upkeep;
 use crate::runner::log::block::Block;
 use crate::runner::wasteful::wasteful_bytes;
 use crate::statement::key::Key;
+use crate::text::name::SqlName;
 use crate::warning::Concern;
 
 /// What the writer takes for a row in one b-tree, and for 4 KiB of a page that it dirties. They give the size of a batch.
@@ -228,10 +229,9 @@ impl Layout {
     }
 
     /// Has the statement change none of the indexes that are postponed. Their growth still counts.
-    pub fn leave_out(&mut self, postponed: &[String]) {
+    pub fn leave_out(&mut self, postponed: &[SqlName]) {
         for tree in self.tables.iter_mut().flat_map(|table| &mut table.trees) {
-            tree.is_changed &=
-                !postponed.iter().any(|index| index.eq_ignore_ascii_case(&tree.name));
+            tree.is_changed &= !postponed.iter().any(|index| index == tree.name);
         }
     }
 }

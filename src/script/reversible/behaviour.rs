@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::down::Down;
 use super::follow::{Stop, Stops};
-use super::is_same;
+
 use super::log::{DELETE, INSERT, Log, UPDATE, is_unchanged};
 use crate::analyse::rehearse::statements;
 use crate::db::application::Definition;
@@ -16,6 +16,7 @@ use crate::db::quote::{all, chain, ident, text};
 use crate::db::{DbError, Sql};
 use crate::migration::script::{self, Ddl, ParsedSql};
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::trigger::{CreateTrigger, Event};
 
 /// What the trigger on the log of new table number `new` does about changed triggers.
@@ -68,7 +69,7 @@ fn stop_for_views(down: &Down<'_>, log: &Log, stops: &Stops<'_>) -> String {
 }
 
 fn triggers_of<'d>(schema: &'d [Definition], table: &str) -> Vec<&'d Definition> {
-    let is_own = |object: &&Definition| object.kind == "trigger" && is_same(&object.table, table);
+    let is_own = |object: &&Definition| object.kind == "trigger" && object.table == table;
     schema.iter().filter(is_own).collect()
 }
 
@@ -78,15 +79,17 @@ fn is_same_trigger(down: &Down<'_>, old: &Definition, new: &Definition) -> bool 
         matches!(&statement.action, script::Action::Schema(Ddl::Create { kind, name }) if new.is(kind, name))
     });
     if !is_created {
-        return is_same(&old.name, &new.name);
+        return old.name == new.name;
     }
 
-    let is_renamed = |from: &str, to: &str| {
+    let is_renamed = |from: &SqlName, to: &SqlName| {
         down.kept.tables.iter().any(|table| {
             let mut renames = table.successor.iter().flat_map(|successor| {
-                successor.columns.iter().chain([(&table.name, &successor.table)])
+                let columns =
+                    successor.columns.iter().map(|(old, new)| (old.as_str(), new.as_str()));
+                columns.chain([(table.name.as_str(), successor.table.as_str())])
             });
-            renames.any(|(old, new)| is_same(old, from) && is_same(new, to))
+            renames.any(|(old, new)| old == from && new == to)
         })
     };
     let texts = [old, new].map(|trigger| ParsedSql::new(trigger.sql.as_str()));
@@ -96,7 +99,7 @@ fn is_same_trigger(down: &Down<'_>, old: &Definition, new: &Definition) -> bool 
             if old.is_literal(at) || new.is_literal(at) {
                 return old.word(at) == new.word(at);
             }
-            is_same(&old.name(at), &new.name(at)) || is_renamed(&old.name(at), &new.name(at))
+            old.name(at) == new.name(at) || is_renamed(&old.name(at), &new.name(at))
         })
 }
 
@@ -131,7 +134,7 @@ fn writes_former_cells(down: &Down<'_>, own: usize, trigger: &Definition) -> boo
     let writes = form.writes().any(|statement| {
         let clauses = statement.clauses();
         let Some(new) = down.logged(&clauses.table) else {
-            return down.target.iter().any(|object| is_same(&object.name, &clauses.table));
+            return down.target.iter().any(|object| object.name == clauses.table);
         };
         let Body::Update { sets, .. } = &clauses.body else {
             return down.predecessor(new).is_some();
@@ -203,7 +206,7 @@ impl NewAction {
 
         for (side, table, op) in [(0, child, self.effect), (1, parent, self.cause)] {
             let mut matches = Vec::new();
-            for (from, to) in columns.iter().filter(|_| is_same(table, &log.table.name)) {
+            for (from, to) in columns.iter().filter(|_| table == log.table.name) {
                 let Some(at) = log.position([from, to][side]) else { continue };
                 let is_given_up =
                     format!("NEW.op = {op} AND NEW.o{at} NOT NULL AND NEW.o{at} IS NOT NEW.n{at}");
@@ -239,16 +242,16 @@ fn action_name(conn: &Connection, key: &ForeignKey, cause: u8) -> Result<String,
 impl Down<'_> {
     /// Whether the foreign key `present` joins the tables and columns that continue those of `former`.
     pub fn continues_key(&self, former: &ForeignKey, present: &ForeignKey) -> bool {
-        let continues = |table: &str, was: &str, (heir, now): (&str, &str)| {
-            let Some(pairing) = self.old.iter().find(|old| is_same(&old.table.name, table)) else {
-                return is_same(table, heir) && is_same(was, now);
+        let continues = |table: &SqlName, was: &SqlName, (heir, now): (&SqlName, &SqlName)| {
+            let Some(pairing) = self.old.iter().find(|old| old.table.name == table) else {
+                return table == heir && was == now;
             };
             let Some(log) = pairing.heir.map(|at| &self.new[at].log) else { return false };
             let sources = self.up_flow.value(heir, now).sources();
-            is_same(&log.table.name, heir)
+            log.table.name == heir
                 && pairing.in_heir(was).map_or_else(
                     || sources.contains(&super::flow::origin(table, was)),
-                    |at| is_same(&log.columns[at], now),
+                    |at| log.columns[at] == now,
                 )
         };
 

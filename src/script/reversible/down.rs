@@ -26,6 +26,7 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way_back::{Kept, OldTable, Successor};
+use crate::text::name::SqlName;
 
 /// A rollback as far as the schemas tell it.
 pub(super) struct Down<'d> {
@@ -110,9 +111,7 @@ impl<'d> Down<'d> {
             ..ledger.equipment(options)
         };
         let is_silenced = |one: &&Definition| {
-            one.kind == "trigger"
-                && (kept.after.contains(one)
-                    || kept.logged.iter().any(|name| is_same(name, &one.table)))
+            one.kind == "trigger" && (kept.after.contains(one) || kept.logged.contains(&one.table))
         };
         let silenced: Vec<Definition> = present.iter().filter(is_silenced).cloned().collect();
         let mut scratch = copy_schema(conn, &equipment)?;
@@ -169,7 +168,7 @@ impl<'d> Down<'d> {
 
     /// The number of the new table `name`.
     pub fn logged(&self, name: &str) -> Option<usize> {
-        self.kept.logged.iter().position(|table| is_same(table, name))
+        self.kept.logged.iter().position(|table| table == name)
     }
 
     /// The error for a statement of the down file.
@@ -193,9 +192,9 @@ impl<'d> Down<'d> {
             ));
         }
         let reads = step.reads();
-        let is_logged = |name: &str| self.kept.logged.iter().any(|one| is_same(one, name));
+        let is_logged = |name: &SqlName| self.kept.logged.contains(name);
         for other in present.iter().filter(|one| one.kind == "table" && !is_logged(&one.name)) {
-            let (name, is_read) = (ident(&other.name), reads.contains_key(&other.name));
+            let (name, is_read) = (ident(&other.name), reads.contains_key(other.name.as_str()));
             if step.changes(&other.name) && !self.kept.after.contains(other) {
                 let problem = format!("it changes table {name}, which the file has not used");
                 return Err(self.refusal(step, &problem, "remove that statement"));
@@ -207,12 +206,12 @@ impl<'d> Down<'d> {
                     "",
                 ));
             }
-            self.unlogged.extend(is_read.then(|| other.name.clone()));
+            self.unlogged.extend(is_read.then(|| other.name.to_string()));
         }
         let is_rows = step.statement.action == Action::Rows;
         for new in &mut self.new {
             let Some(now) = new.successor.take() else { continue };
-            if let Some((_, columns)) = reads.iter().find(|(table, _)| is_same(table, &now.table)) {
+            if let Some((_, columns)) = reads.iter().find(|(table, _)| *table == now.table) {
                 let read = columns.iter().filter_map(|name| new.log.position(now.origin(name)?));
                 new.read.get_or_insert_default().extend(read);
             }
@@ -238,15 +237,13 @@ impl<'d> Down<'d> {
         let table = Table::read_to_index(&self.former_schema, &old.name)?;
         let (columns, heir) = (Log::columns_of(&table), self.kept.heir_of(old));
         let carrier_of = |name: &str| {
-            let is_named = |new: &NewTable| {
-                new.successor.as_ref().is_some_and(|one| is_same(&one.table, name))
-            };
+            let is_named =
+                |new: &NewTable| new.successor.as_ref().is_some_and(|one| one.table == name);
             self.new.iter().position(is_named)
         };
         // A name that the down file has given counts before one that it has only left.
         let is_given = left.iter().any(|one| is_ordinary_table(one) && one.is("table", &old.name))
-            && carrier_of(&old.name)
-                .is_none_or(|at| !is_same(&self.new[at].log.table.name, &old.name));
+            && carrier_of(&old.name).is_none_or(|at| self.new[at].log.table.name != old.name);
         let inherited =
             heir.and_then(|at| self.new[at].successor.as_ref()).map(|one| one.table.as_str());
         let name = if is_given { Some(old.name.as_str()) } else { inherited };

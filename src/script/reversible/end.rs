@@ -55,9 +55,9 @@ impl WayBackStatus {
                 .tables
                 .iter()
                 .filter(|one| one.rows.is_some())
-                .map(|one| one.name.clone())
+                .map(|one| one.name.to_string())
                 .collect(),
-            logged_tables: kept.logged.clone(),
+            logged_tables: kept.logged.iter().map(ToString::to_string).collect(),
             writes_logged: count_writes(conn, ledger)?,
             is_rolling_back: kept.rollback.is_some(),
         }))

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::log::Log;
 use super::schema::{definitions, is_ordinary_table};
-use super::{Names, is_same, sums};
+use super::{Names, sums};
 use crate::analyse::rehearse::Step;
 use crate::db::application::Definition;
 use crate::db::foreign_keys::ForeignKey;
@@ -16,6 +16,7 @@ use crate::migration::script::{Action, Ddl};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::anchors::list_keyless;
 use crate::statement::ledger::way_back::{Kept, OldTable, Successor, VERSION};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "keep the former tables";
 
@@ -67,7 +68,7 @@ impl Keeper {
             };
             let mut changes = steps.iter().filter(|step| step.is_effective).filter_map(Step::ddl);
             let successor = changes.try_fold(Successor::of(&table), Successor::after);
-            tables.push(OldTable { name: table.name.into(), rows, successor, may_move_rows });
+            tables.push(OldTable { name: table.name, rows, successor, may_move_rows });
         }
         let (mut header, mut read) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
         for step in steps {
@@ -116,9 +117,9 @@ impl Keeper {
                 ));
             }
         }
-        let is_old = |name: &str| kept.tables.iter().any(|old| is_same(&old.name, name));
+        let is_old = |name: &str| kept.tables.iter().any(|old| old.name == name);
         let is_successor = |name: &str| {
-            kept.tables.iter().flat_map(|old| &old.successor).any(|one| is_same(&one.table, name))
+            kept.tables.iter().flat_map(|old| &old.successor).any(|one| one.table == name)
         };
         // All triggers of a table are created again, so that they fire in their former order.
         let changed = |all: &[Definition], others: &[Definition]| -> Vec<Definition> {
@@ -131,13 +132,13 @@ impl Keeper {
             is_ordinary_table(one)
                 && (is_old(&one.name) || is_successor(&one.name) || !before.contains(one))
         };
-        let logged: Vec<String> =
+        let logged: Vec<SqlName> =
             after.iter().filter(is_logged).map(|one| one.name.clone()).collect();
         (kept.before, kept.after) = (changed(&before, &after), changed(&after, &before));
         let logs = Log::read_all(conn, names, &logged)?;
         logs.iter().try_for_each(|log| log.create(conn))?;
         sums::add_small_tables(conn, &mut kept, &logs)?;
-        let keyless = list_keyless(conn, logged.iter().map(String::as_str))?;
+        let keyless = list_keyless(conn, logged.iter().map(SqlName::as_str))?;
         if !keyless.is_empty() {
             ledger.anchor(conn, &keyless)?;
             kept.version = VERSION;
@@ -156,25 +157,25 @@ fn add_neighbours(
     steps: &[Step],
     touched: &mut Vec<Touched>,
 ) -> Result<(), DbError> {
-    let is_changed = |name: &str| {
+    let is_changed = |name: &SqlName| {
         steps.iter().any(|step| step.changes(name))
             || touched
                 .iter()
-                .any(|one| is_same(&one.name, name) && !matches!(one.former, Former::Unchanged))
+                .any(|one| one.name == name && !matches!(one.former, Former::Unchanged))
     };
     let (keys, mut found) = (ForeignKey::all(conn)?, Vec::new());
     for table in schema.iter().filter(|one| is_ordinary_table(one)).map(|one| &one.name) {
         let joins = |key: &ForeignKey| {
-            is_same(&key.child, table) && is_changed(&key.parent)
-                || is_same(&key.parent, table) && is_changed(&key.child)
+            key.child == table && is_changed(&key.parent)
+                || key.parent == table && is_changed(&key.child)
         };
-        if !touched.iter().any(|one| is_same(&one.name, table))
+        if !touched.iter().any(|one| one.name == table)
             && (keys.iter().any(joins)
                 || is_changed(table)
                 || changes_behaviour(schema, steps, table))
         {
             found.push(Touched {
-                name: table.clone(),
+                name: table.to_string(),
                 former: Former::Unchanged,
                 may_move_rows: false,
             });
@@ -189,11 +190,11 @@ fn add_neighbours(
 fn changes_behaviour(schema: &[Definition], steps: &[Step], table: &str) -> bool {
     steps.iter().any(|step| match step.ddl() {
         Some(Ddl::Create { kind, .. }) if kind == "trigger" => {
-            step.sql.owning_table().is_some_and(|owner| is_same(&owner, table))
+            step.sql.owning_table().is_some_and(|owner| owner == table)
                 || step.sql.has_phrase("instead of") && step.sql.mentions(&[table])
         }
         Some(Ddl::Drop { kind, name }) if kind == "trigger" => {
-            schema.iter().any(|trigger| trigger.is(kind, name) && is_same(&trigger.table, table))
+            schema.iter().any(|trigger| trigger.is(kind, name) && trigger.table == table)
         }
         Some(Ddl::Create { .. } | Ddl::AddColumn { .. }) => {
             step.sql.refers_to(table) && step.sql.has_any("cascade set")

@@ -28,6 +28,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{Affinity, DbError, Doing, KeyKind, ROWID, Table};
 use crate::job::track::{self, Triggers};
+use crate::text::name::SqlName;
 
 pub(super) const INSERT: u8 = 1;
 pub(super) const UPDATE: u8 = 2;
@@ -99,7 +100,7 @@ impl Log {
     pub fn read_all(
         conn: &Connection,
         names: Names,
-        tables: &[String],
+        tables: &[SqlName],
     ) -> Result<Vec<Self>, DbError> {
         tables
             .iter()

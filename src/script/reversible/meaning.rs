@@ -87,7 +87,7 @@ impl Down<'_> {
     /// Whether the file sets a parent's key, and leaves its children to `ON UPDATE CASCADE`.
     pub fn relies_on_cascade(&self) -> Result<bool, DbError> {
         let is_copied = |table: &str, column: &str| {
-            let pairing = self.old.iter().find(|old| is_same(&old.table.name, table))?;
+            let pairing = self.old.iter().find(|old| old.table.name == table)?;
             Some(self.meaning(pairing.heir?, pairing.in_heir(column)?).is_copied_up())
         };
 

@@ -84,8 +84,7 @@ fn renames(down: &Down<'_>, pairing: &Pairing<'_>, source: &Table) -> Option<Vec
 fn has_whole_rows(down: &Down<'_>, pairing: &Pairing<'_>) -> bool {
     pairing.carrier.is_some_and(|at| {
         let mut successors = down.kept.tables.iter().flat_map(|old| &old.successor);
-        down.kept.adds_no_column
-            && !successors.any(|one| is_same(&one.table, &down.new[at].log.table.name))
+        down.kept.adds_no_column && !successors.any(|one| one.table == down.new[at].log.table.name)
     })
 }
 
@@ -99,7 +98,7 @@ fn same_indexes(down: &Down<'_>, table: &Table, source: &str) -> Result<Vec<Stri
         let own = index.sql.as_deref().and_then(terms);
         down.target.iter().any(|one| {
             (&one.kind, one.name.as_str()) == (&index.kind, index.name.as_str())
-                && is_same(&one.table, &table.name)
+                && one.table == table.name
                 && own.is_some()
                 && terms(&one.sql) == own
         })
@@ -176,7 +175,7 @@ impl Form {
     /// The affinity and the clauses of a column, which decide how its values compare.
     pub fn comparison(&self, column: &str) -> Option<(Affinity, &Vec<String>)> {
         let mut columns = self.table.columns.iter().zip(self.clauses.as_ref()?);
-        let (column, clauses) = columns.find(|(one, _)| is_same(&one.name, column))?;
+        let (column, clauses) = columns.find(|(one, _)| one.name == column)?;
         Some((Affinity::of(&column.type_name, self.table.strict), clauses))
     }
 
@@ -184,7 +183,7 @@ impl Form {
         let (new, old) = (&self.table, &former.table);
         let fits = |(now, was): (&db::Column, &db::Column)| {
             let is_rowid = new.key_kind == KeyKind::Integer && now.key_position == 1;
-            is_same(&now.name, &was.name)
+            now.name == was.name
                 && Affinity::of(&now.type_name, new.strict)
                     == Affinity::of(&was.type_name, old.strict)
                 && (!old.strict || new.strict && is_same(&now.type_name, &was.type_name))

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use super::down::Down;
 use super::follow::{Stop, Stops, key_text};
-use super::is_same;
+
 use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use super::loss::{Loss, MADE, ORPHANED};
 use super::scratch::WHAT;
@@ -14,6 +14,7 @@ use crate::db::quote::{all, ident, list, text};
 use crate::db::{DbError, Sql};
 use crate::job::options::RunOptions;
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// The most rows that one `REPLACE` is expected to delete, one for each unique key.
 const REPLACED_MAX: u32 = 8;
@@ -73,12 +74,12 @@ impl Reference {
     pub fn all(live: &rusqlite::Connection, down: &Down<'_>) -> Result<Vec<Self>, DbError> {
         let (present, mut found) = (ForeignKey::all(live)?, Vec::new());
         for key in ForeignKey::all(&down.former_schema)? {
-            let table = |name: &str| down.old.iter().position(|one| is_same(&one.table.name, name));
+            let table = |name: &str| down.old.iter().position(|one| one.table.name == name);
             let (Some(child), Some(parent)) = (table(&key.child), table(&key.parent)) else {
                 continue;
             };
-            let column = |table: usize, name: &str| {
-                down.old[table].columns.iter().position(|one| is_same(one, name))
+            let column = |table: usize, name: &SqlName| {
+                down.old[table].columns.iter().position(|one| one == name)
             };
             let columns =
                 key.columns.iter().map(|(from, to)| column(child, from).zip(column(parent, to)));
@@ -335,9 +336,8 @@ impl Reference {
                 body.extend(self.stop_for_removed(down, table, &rows));
             }
             let has_children = || {
-                ForeignKey::all(&down.former_schema).map_or(true, |all| {
-                    all.iter().any(|key| is_same(&key.parent, &child.table.name))
-                })
+                ForeignKey::all(&down.former_schema)
+                    .map_or(true, |all| all.iter().any(|key| key.parent == child.table.name))
             };
             let _ = match (action, &event.new) {
                 (Action::Cascade, Some(new)) => writeln!(

@@ -18,7 +18,7 @@ pub(super) fn definitions(conn: &Connection) -> Result<Vec<Definition>, DbError>
         let sql = "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow'";
         for inner in conn.all(WHAT, sql, [], |row| row.get::<_, String>(0))? {
             if !db::full_text::is_namesake(conn, &inner)? {
-                all.retain(|one| one.table != inner);
+                all.retain(|one| one.table.as_str() != inner);
             }
         }
     }
@@ -71,21 +71,21 @@ impl Successor {
     /// A table that no statement has changed yet.
     pub(super) fn of(table: &Table) -> Self {
         let columns = table.columns.iter().map(|one| (one.name.to_string(), one.name.to_string()));
-        Self { table: table.name.to_string(), columns: columns.collect() }
+        Self { table: table.name.clone(), columns: columns.collect() }
     }
 
     /// The names after `ddl`; `None` if that drops the table.
     pub(super) fn after(mut self, ddl: &Ddl) -> Option<Self> {
-        if !ddl.removes_from().is_some_and(|table| is_same(table, &self.table)) {
+        if ddl.removes_from().is_none_or(|table| table != self.table) {
             return Some(self);
         }
         match ddl {
-            Ddl::RenameTable { to, .. } => self.table = to.to_string(),
+            Ddl::RenameTable { to, .. } => self.table.clone_from(to),
             Ddl::RenameColumn { from, to, .. } => {
-                let renamed = self.columns.values_mut().filter(|name| is_same(name, from));
+                let renamed = self.columns.values_mut().filter(|name| **name == from);
                 renamed.for_each(|name| *name = to.to_string());
             }
-            Ddl::DropColumn { column, .. } => self.columns.retain(|_, name| !is_same(name, column)),
+            Ddl::DropColumn { column, .. } => self.columns.retain(|_, name| *name != column),
             _ => return None,
         }
         Some(self)
@@ -100,10 +100,10 @@ impl Successor {
 impl Kept {
     /// The table in which the new version has the rows of `old`: a new one of the same name, or else its successor.
     pub(super) fn heir_of(&self, old: &OldTable) -> Option<usize> {
-        let logged = |name: &str| self.logged.iter().position(|one| is_same(one, name));
+        let logged = |name: &str| self.logged.iter().position(|one| one == name);
         let is_taken = self.tables.iter().any(|other| {
             other.name != old.name
-                && other.successor.as_ref().is_some_and(|one| is_same(&one.table, &old.name))
+                && other.successor.as_ref().is_some_and(|one| one.table == old.name)
         });
         let renamed = old.successor.as_ref().and_then(|one| logged(&one.table));
         match logged(&old.name) {
@@ -117,8 +117,8 @@ impl Kept {
     /// Whether a logged table has got the name of a dropped one, and no other table continues in it.
     fn is_replacement(&self, logged: usize) -> bool {
         let continues = |old: &OldTable| {
-            old.successor.as_ref().is_some_and(|one| is_same(&one.table, &self.logged[logged]))
-                && !self.logged.iter().any(|name| is_same(name, &old.name))
+            old.successor.as_ref().is_some_and(|one| one.table == self.logged[logged])
+                && !self.logged.contains(&old.name)
         };
         !self.tables.iter().any(continues)
     }
@@ -127,7 +127,7 @@ impl Kept {
 impl OldTable {
     /// The column of `heir` that continues one of its own: a new one of the same name, or else the renamed one.
     pub(super) fn heir_column(&self, heir: &Table, column: &str) -> Option<String> {
-        let successor = self.successor.as_ref().filter(|one| is_same(&one.table, &heir.name));
+        let successor = self.successor.as_ref().filter(|one| one.table == heir.name);
         let is_taken = successor.and_then(|one| one.origin(column)).is_some();
         let namesake = heir.column(column).filter(|_| !is_taken).map(|one| one.name.to_string());
         namesake.or_else(|| Some(heir.column(successor?.columns.get(column)?)?.name.to_string()))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::down::{Down, NewTable, Pairing, drop_all};
-use super::is_same;
+
 use super::log::Log;
 use super::rewind::rewind;
 use super::schema::{definitions, was_renumbered};
@@ -17,6 +17,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::Action;
 use crate::proof::BulkWrite;
+use crate::text::name::SqlName;
 
 pub(super) const WHAT: &str = "compare the former rows with those of the down file";
 
@@ -241,7 +242,7 @@ impl Down<'_> {
     /// The new table that has the former rows of a table, if the file has left those unchanged.
     fn keeper_of(&self, pairing: &Pairing<'_>) -> Option<usize> {
         let successor = pairing.old.successor.as_ref().filter(|_| pairing.old.rows.is_none())?;
-        self.new.iter().position(|new| is_same(&new.log.table.name, &successor.table))
+        self.new.iter().position(|new| new.log.table.name == successor.table)
     }
 
     /// Whether a column of new table number `new` does not last through the down file in a table that becomes a former one.
@@ -268,13 +269,13 @@ impl Down<'_> {
     }
 
     /// Whether a statement of the down file may look rows of a table up.
-    fn searches(&self, table: &str) -> bool {
+    fn searches(&self, table: &SqlName) -> bool {
         self.steps.iter().any(|step| {
             let tokens = step.sql.tokens();
             let scans =
                 tokens.all().filter(|at| tokens.is_any(*at, "select update delete join")).count();
             let reads = step.reads();
-            (scans > 1 || reads.len() > 1) && reads.keys().any(|name| is_same(name, table))
+            (scans > 1 || reads.len() > 1) && reads.keys().any(|name| name == table)
         })
     }
 }

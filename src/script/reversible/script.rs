@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rusqlite::Connection;
 
 use super::down::{Down, Pairing};
-use super::is_same;
+
 use super::loss::{Loss, MADE, Match, ORPHANED};
 use super::redefine::Redefinitions;
 use super::references::Reference;
@@ -97,7 +97,7 @@ impl Script {
         });
         let with_heir = |at: &usize| {
             let Pairing { table, heir, .. } = &down.old[*at];
-            (table.name.to_string(), heir.map(|at| down.kept.logged[at].clone()))
+            (table.name.to_string(), heir.map(|at| down.kept.logged[at].to_string()))
         };
         let rebuilt = writer.changed.iter().map(with_heir).collect();
         Ok(Self { sql, rebuilt, redefined: writer.redefined() })
@@ -142,12 +142,12 @@ impl Writer<'_> {
             && find_table(target, name).is_some()
             && find_table(&kept.before, name).is_none();
         (is_later || target.contains(owner))
-            && !self.changed.iter().any(|at| is_same(&old[*at].table.name, name))
+            && !self.changed.iter().any(|at| old[*at].table.name == name)
     }
 
     /// Whether an index, a view or a trigger is neither dropped nor created.
     fn stays(&self, one: &Definition) -> bool {
-        one.kind == "index" && self.kept.indexes.contains(&one.name)
+        one.kind == "index" && self.kept.indexes.iter().any(|name| name == one.name.as_str())
             || self.left.contains(one)
                 && self.down.target.contains(one)
                 && self.is_settled(&one.table)
@@ -155,7 +155,7 @@ impl Writer<'_> {
 
     /// Whether an object of `left` has a `DROP` of its own before the tables are restored.
     fn is_dropped(&self, one: &Definition) -> bool {
-        let source = self.sources().find(|(_, name)| is_same(name, &one.table));
+        let source = self.sources().find(|(_, name)| *name == one.table);
         let keeps_table = source.is_some_and(|(at, _)| self.kept.tables.contains(&at));
         match one.kind.as_str() {
             "table" => !self.is_settled(&one.name) && source.is_none(),

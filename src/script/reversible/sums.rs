@@ -20,7 +20,7 @@ use super::down::Down;
 use super::log::{DELETE, INSERT, Log, Side, UPDATE};
 use super::schema::was_renumbered;
 use super::untouched::refuse_unlogged;
-use super::{Kept, Names, blocked, is_same};
+use super::{Kept, Names, blocked};
 use crate::db::quote::{chain, ident, list};
 use crate::db::{self, DbError, Sql};
 use crate::job::cancellable::run_to_end;
@@ -30,6 +30,7 @@ use crate::runner::reading::Reading;
 use crate::runner::unlogged::{CellWatch, as_integer};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way_back::{ColumnSums, Sums};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "look for writes without triggers";
 
@@ -161,8 +162,8 @@ pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>)
     let is_unchanged = |log: &Log| {
         unwritten.clone().flat_map(|table| &table.successor).any(|successor| {
             let is_old =
-                |name: &str| successor.columns.values().any(|old_name| is_same(old_name, name));
-            is_same(&successor.table, &log.table.name)
+                |name: &SqlName| successor.columns.values().any(|old_name| old_name == name);
+            successor.table == log.table.name
                 && log.table.stored_columns().all(|column| is_old(&column.name))
         })
     };

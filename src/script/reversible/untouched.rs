@@ -38,7 +38,7 @@ impl Untouched {
             return Self::default();
         };
         let (old, log) = (&pairing.table, &down.new[heir].log);
-        let is_own = |name: &str| is_same(name, &old.name) || is_same(name, &log.table.name);
+        let is_own = |name: &str| name == old.name || name == log.table.name;
         let mut actions = keys.iter().filter(|key| {
             is_own(&key.child) && [key.on_delete, key.on_update] != [foreign_keys::Action::Check; 2]
         });
@@ -49,8 +49,7 @@ impl Untouched {
             now.is_some_and(|(now, cell)| {
                 let mut referring = actions.clone().flat_map(|key| &key.columns);
                 [log.affinity(now), source.affinity_of(cell)] == [affinity; 2]
-                    && !referring
-                        .any(|(own, _)| is_same(own, name) || is_same(own, &log.columns[now]))
+                    && !referring.any(|(own, _)| own == name || own == log.columns[now])
             })
         };
         let columns: BTreeSet<usize> = (0..pairing.declared()).filter(is_untouched).collect();
@@ -89,7 +88,7 @@ fn copies_twice(file: &Migration) -> bool {
         let clauses = statement.text.clauses();
         match (&statement.action, &clauses.body) {
             (Action::Schema(Ddl::RenameTable { from, to }), _)
-                if filled.iter().any(|name| is_same(name, from)) =>
+                if filled.iter().any(|name| name == from) =>
             {
                 filled.push(to.to_string());
             }
@@ -172,7 +171,7 @@ impl Selection {
         let (mut conditions, mut columns) = (Vec::new(), BTreeSet::new());
         let writes = file.iter().filter(|statement| statement.action == Action::Rows);
         let writes = writes.map(|statement| statement.text.clauses());
-        for clauses in writes.filter(|clauses| is_same(&clauses.table, &table.name)) {
+        for clauses in writes.filter(|clauses| clauses.table == table.name) {
             let Body::Update { sets, filter, from: None } = &clauses.body else { return None };
             if !sets.iter().flat_map(|set| &set.columns).any(|column| is_same(column, name)) {
                 continue;
@@ -182,7 +181,7 @@ impl Selection {
             let is_plain = |at: &usize| tokens.is_literal(*at) || tokens.is_any(*at, PLAIN_TOKENS);
             for token in tokens.all().filter(|at| !is_plain(at)) {
                 let column = tokens.name(token);
-                let read = pairing.columns.iter().position(|own| is_same(own, &column))?;
+                let read = pairing.columns.iter().position(|own| own == column)?;
                 if !pairing.untouched.columns.contains(&read) || tokens.is(token + 1, "(") {
                     return None;
                 }

@@ -22,11 +22,11 @@ pub(crate) fn warn_of_blob_handles(
     steps: &[Step],
     decision: &Decision,
 ) -> Result<Vec<Warning>, DbError> {
-    let copied_by = |step| Some((step, copied_table(step)?.as_str()));
-    let mut copied: Vec<(&Step, &str)> = steps.iter().filter_map(copied_by).collect();
+    let copied_by = |step| Some((step, copied_table(step)?));
+    let mut copied: Vec<(&Step, &SqlName)> = steps.iter().filter_map(copied_by).collect();
     if let Decision::CutOver { survey, .. } = decision {
         for (at, name) in list_copied(survey) {
-            if !copied.iter().any(|(_, known)| known.eq_ignore_ascii_case(name)) {
+            if !copied.iter().any(|(_, known)| *known == name) {
                 copied.extend(steps.get(at).map(|step| (step, name)));
             }
         }

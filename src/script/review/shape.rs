@@ -21,7 +21,7 @@ pub(super) struct Shape {
     pub is_view: bool,
     pub columns: Vec<Column>,
     pub indexes: Vec<Index>,
-    pub triggers: Vec<String>,
+    pub triggers: Vec<SqlName>,
     pub foreign_keys: Vec<ForeignKey>,
     /// The words of each `CHECK`, without quotes and in lower case.
     pub checks: Vec<Vec<String>>,
@@ -39,7 +39,7 @@ pub(super) struct Column {
 #[derive(Debug)]
 pub(super) struct Index {
     /// `None` if a constraint has made it.
-    pub name: Option<String>,
+    pub name: Option<SqlName>,
     pub is_unique: bool,
     pub is_partial: bool,
     /// In lower case; an expression is empty.
@@ -72,6 +72,7 @@ impl Shape {
             Ok(Index { name, is_unique, is_partial, columns: db::json_column(row, 3)? })
         })?;
         let triggers = Objects::triggers(conn).on_table(&name).names()?;
+        let triggers = triggers.into_iter().map(SqlName::from).collect();
         let (is_view, checks) = (kind == "view", checks(&definition));
         let foreign_keys = foreign_keys(conn, ("t.name", &name))?;
         Ok(Some(Self {

@@ -35,10 +35,6 @@ pub(super) struct Change<'s> {
     can_prepare: bool,
 }
 
-fn same(a: &str, b: &str) -> bool {
-    a.eq_ignore_ascii_case(b)
-}
-
 /// The table or view whose definition `step` creates, changes or drops.
 pub(super) fn subject(step: &Step) -> Option<SqlName> {
     match step.schema_change().filter(|_| step.is_effective)? {
@@ -78,7 +74,7 @@ impl<'s> Change<'s> {
     fn replacement(&self) -> Option<&'s Step> {
         self.find(|ddl| match ddl {
             Ddl::Drop { name, .. } | Ddl::RenameTable { from: name, .. } => {
-                same(name, &self.before.name)
+                name == self.before.name
             }
             _ => false,
         })
@@ -89,7 +85,7 @@ impl<'s> Change<'s> {
         let own = self.find(|ddl| match ddl {
             Ddl::AddColumn { column: name, .. }
             | Ddl::DropColumn { column: name, .. }
-            | Ddl::RenameColumn { from: name, .. } => same(name, column),
+            | Ddl::RenameColumn { from: name, .. } => name == column,
             _ => false,
         });
         let definition = || {
@@ -105,7 +101,7 @@ impl<'s> Change<'s> {
     fn renamed(&self, column: &str) -> String {
         let ddls = self.steps.iter().filter_map(|step| step.ddl());
         let name = ddls.fold(column, |name, ddl| match ddl {
-            Ddl::RenameColumn { from, to, .. } if same(from, name) => to,
+            Ddl::RenameColumn { from, to, .. } if from == name => to,
             _ => name,
         });
         name.to_ascii_lowercase()
@@ -113,13 +109,12 @@ impl<'s> Change<'s> {
 
     fn drops(&self, kind: &str, name: &str) -> bool {
         let mut ddls = self.all.iter().filter_map(Step::ddl);
-        ddls.any(|ddl| matches!(ddl, Ddl::Drop { kind: own, name: dropped } if own == kind && same(dropped, name)))
+        ddls.any(|ddl| matches!(ddl, Ddl::Drop { kind: own, name: dropped } if own == kind && dropped == name))
     }
 
     /// The warning for a name that no longer exists. `exists` tells which names do.
     pub fn gone(&self, exists: impl Fn(&str) -> bool) -> Option<Finding<'s>> {
-        let frees =
-            |step: &&Step| freed_name(step).is_some_and(|name| same(name, &self.before.name));
+        let frees = |step: &&Step| freed_name(step).is_some_and(|name| name == self.before.name);
         let step = self.all.iter().rfind(frees)?;
         let name = ident(&self.before.name);
         let kind = if self.before.is_view { "view" } else { "table" };
@@ -182,7 +177,7 @@ impl<'s> Change<'s> {
                 (self.author(&new.name), format!("column {table}.{}", ident(&new.name)));
             let old = self.before.column(&new.name);
             let old = old.or_else(|| {
-                self.before.columns.iter().find(|old| same(&self.renamed(&old.name), &new.name))
+                self.before.columns.iter().find(|old| self.renamed(&old.name) == new.name)
             });
             if new.is_required && !old.is_some_and(|old| old.is_required) {
                 found.push((
@@ -213,7 +208,7 @@ impl<'s> Change<'s> {
                     && index.columns.iter().all(|name| new.columns.contains(&self.renamed(name)))
             };
             if !self.before.indexes.iter().any(implies) {
-                let creates = |ddl: &Ddl| matches!(ddl, Ddl::Create { name, .. } if new.name.as_deref().is_some_and(|own| same(own, name)));
+                let creates = |ddl: &Ddl| matches!(ddl, Ddl::Create { name, .. } if new.name.as_ref() == Some(name));
                 let step = self.find(creates).unwrap_or_else(|| self.author(""));
                 found.push(new_constraint(
                     step,
@@ -266,10 +261,7 @@ impl<'s> Change<'s> {
         for old in &self.before.indexes {
             let columns: Vec<String> = old.columns.iter().map(|name| self.renamed(name)).collect();
             let is_kept = after.indexes.iter().any(|new| {
-                old.name
-                    .as_deref()
-                    .zip(new.name.as_deref())
-                    .is_some_and(|(old, new)| same(old, new))
+                old.name.is_some() && old.name == new.name
                     || new.columns == columns
                         && new.is_unique >= old.is_unique
                         && new.is_partial <= old.is_partial
@@ -286,7 +278,7 @@ impl<'s> Change<'s> {
             }
         }
         for name in &self.before.triggers {
-            if !after.triggers.iter().any(|new| same(new, name)) && !self.drops("trigger", name) {
+            if !after.triggers.contains(name) && !self.drops("trigger", name) {
                 lose(Concern::LostTrigger, format!("trigger {}", ident(name)), again);
             }
         }

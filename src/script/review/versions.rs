@@ -14,7 +14,7 @@ pub(super) struct Version {
 }
 
 /// The name that `step` takes away from a table or a view.
-pub(super) fn freed_name(step: &Step) -> Option<&str> {
+pub(super) fn freed_name(step: &Step) -> Option<&SqlName> {
     match step.ddl().filter(|_| step.is_effective)? {
         Ddl::Drop { kind, name } if kind == "table" || kind == "view" => Some(name),
         Ddl::RenameTable { from, .. } => Some(from),

@@ -18,6 +18,7 @@ use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::runner::log::block::Shape;
 use crate::statement::key::values;
 use crate::text::clauses::{Body, RowByRow};
+use crate::text::name::SqlName;
 
 /// The rows of one table that have lost their values in the same columns.
 #[derive(Debug)]
@@ -104,7 +105,7 @@ impl Copies {
     pub fn add<'v>(
         &mut self,
         shape: &Shape,
-        key: &[&str],
+        key: &[&SqlName],
         cells: impl Iterator<Item = (&'v str, ValueRef<'v>)>,
     ) {
         let (columns, hashes): (Vec<String>, Vec<u64>) =
@@ -121,8 +122,7 @@ impl Copies {
             Some(lost) => lost.cells.extend(hashes),
             None if columns.is_empty() => {}
             None => {
-                let number =
-                    |name: &&str| columns.iter().position(|one| one.eq_ignore_ascii_case(name));
+                let number = |name: &&SqlName| columns.iter().position(|one| one == *name);
                 let key = key.iter().filter_map(number).collect();
                 let table = table.clone();
                 self.lost.push(Lost {

@@ -54,11 +54,8 @@ pub(super) fn check(runner: &mut Runner<'_, '_>) -> Result<()> {
     let values = Values::new(conn, application.versions(), Vec::new(), schema.iter().collect())
         .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
     for Definition { name, table, sql, .. } in &indexes {
-        let built = Written {
-            table: table.clone().into(),
-            index: Some(name.clone().into()),
-            ..Written::default()
-        };
+        let built =
+            Written { table: table.clone(), index: Some(name.clone()), ..Written::default() };
         for mismatch in application.unsound_indexes(&values, &schema, &built)? {
             if mismatch.is_refused {
                 let problem = format!("it is not rolled back: {}", mismatch.problem);
@@ -80,10 +77,5 @@ pub(super) fn check(runner: &mut Runner<'_, '_>) -> Result<()> {
 fn read_index(sql: &str) -> Option<Definition> {
     let index = crate::text::index::CreateIndex::parse(sql)?;
     let (name, table) = (index.name, index.table);
-    Some(Definition {
-        kind: "index".to_owned(),
-        name: name.into(),
-        table: table.into(),
-        sql: sql.to_owned(),
-    })
+    Some(Definition { kind: "index".to_owned(), name, table, sql: sql.to_owned() })
 }

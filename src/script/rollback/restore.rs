@@ -40,6 +40,7 @@ use crate::runner::log::sets::RestorableSets;
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::note::Note;
+use crate::text::name::SqlName;
 
 /// The reason in the note of a doubtful key, if the insert that has replaced its row is not undone.
 const REPLACED: &str = "replaced";
@@ -383,8 +384,8 @@ impl Restorer {
     ) -> Result<LeftRow, DbError> {
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
         let table = self.tables.fitting(conn, shape)?;
-        let key_names: Vec<&str> =
-            table.iter().flat_map(|table| &table.key).map(|key| key.name.as_str()).collect();
+        let key_names: Vec<&SqlName> =
+            table.iter().flat_map(|table| &table.key).map(|key| &key.name).collect();
         let is_deleted = shape.verb == Verb::Delete;
         let (mut place, mut declared) = (entry.key.clone(), None);
         if let Some(statements) = self.statements_for(conn, shape)? {
@@ -409,7 +410,7 @@ impl Restorer {
                 .transpose()?;
             let key_cells = key_names
                 .iter()
-                .copied()
+                .map(|name| name.as_str())
                 .zip(key.iter().flat_map(|key| &key.0).map(|value| value.as_ref()));
             // The application has overruled the values of a replaced row, like those of an updated one.
             if stay != Stay::Replaced {

@@ -7,6 +7,7 @@ use super::quote::list;
 use super::record::stored_columns;
 use super::schema::{Object, Objects};
 use super::{Affinity, DbError, Doing, KeyKind, Sql, Table};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "open a b-tree";
 const PROBE: &str = "_dotfill_probe";
@@ -56,7 +57,7 @@ pub fn ignores_descending(conn: &Connection, table: &Table) -> Result<bool, DbEr
 pub(crate) fn has_short_record(
     conn: &Connection,
     table: &Table,
-    column: &str,
+    column: &SqlName,
 ) -> Result<bool, DbError> {
     // A row that stores this very value would only make the answer cautious.
     let absent = "x'00ff5f646f7466696c6c5f616273656e74'";
@@ -85,12 +86,11 @@ pub fn has_rounded_integer(
 fn has_field(
     conn: &Connection,
     table: &Table,
-    column: &str,
+    column: &SqlName,
     declaration: &str,
     condition: &str,
 ) -> Result<bool, DbError> {
-    let place =
-        stored_columns(conn, table)?.iter().position(|name| name.eq_ignore_ascii_case(column));
+    let place = stored_columns(conn, table)?.iter().position(|name| name == column);
     let Some(place) = place else { return Ok(false) };
     let columns =
         list((0..place).map(|at| format!("c{at}")).chain([format!("field {declaration}")]));

@@ -54,16 +54,18 @@ impl RecordReader {
         let table = Table::read_to_index(conn, table)?;
         let stored = stored_columns(conn, &table)?;
         let place = |name: &&str| {
-            let is_named = |column_name: &str| column_name.eq_ignore_ascii_case(name);
-            let Some(column) = table.columns.iter().find(|column| is_named(&column.name)) else {
-                return ROWID.into_iter().any(is_named).then_some(Place::Rowid);
+            let Some(column) = table.columns.iter().find(|column| column.name == *name) else {
+                return ROWID
+                    .iter()
+                    .any(|id| id.eq_ignore_ascii_case(name))
+                    .then_some(Place::Rowid);
             };
             if table.key_kind == KeyKind::Integer && column.key_position > 0 {
                 return Some(Place::Rowid);
             }
             let affinity = Affinity::of(&column.type_name, table.strict);
             Some(Place::Field {
-                number: stored.iter().position(|column_name| is_named(column_name))?,
+                number: stored.iter().position(|field| field == column.name)?,
                 is_real: affinity == Affinity::Real,
                 absent: find_absent(affinity, column.default.as_deref()),
             })

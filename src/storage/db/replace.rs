@@ -13,6 +13,7 @@ use super::quote::{all, ident, list, text};
 use super::sql_tokens::{as_token, tokens};
 use super::{DbError, KeyKind, Sql, Table, definition};
 use crate::text::index::CreateIndex;
+use crate::text::name::SqlName;
 use crate::text::select::unwrap_parentheses;
 
 /// The unique constraints of one table, as conditions for a BEFORE trigger.
@@ -245,7 +246,7 @@ impl UniqueIndex {
 /// A unique index of a table, or its rowid.
 pub struct UniqueKey {
     /// Its terms that are columns, each with its collation in upper case.
-    pub columns: Vec<(String, String)>,
+    pub columns: Vec<(SqlName, String)>,
     /// Whether it has neither an expression nor a condition.
     pub is_whole: bool,
     pub is_rowid: bool,
@@ -256,7 +257,7 @@ impl UniqueKey {
         let of_index = |index: UniqueIndex| {
             let count = index.terms.len();
             let column = |(term, collation)| match term {
-                Indexed::Column(name) => Some((name, collation)),
+                Indexed::Column(name) => Some((SqlName::from(name), collation)),
                 Indexed::Expression(_) => None,
             };
             let columns: Vec<_> = index.terms.into_iter().filter_map(column).collect();
@@ -270,7 +271,7 @@ impl UniqueKey {
             KeyKind::WithoutRowid => None,
         };
         keys.extend(rowid.map(|name| Self {
-            columns: vec![(name.to_owned(), "BINARY".to_owned())],
+            columns: vec![(name.into(), "BINARY".to_owned())],
             is_whole: true,
             is_rowid: true,
         }));

@@ -56,8 +56,8 @@ impl<'t> CreateIndex<'t> {
     }
 
     /// The column with which it begins, unless that is an expression.
-    pub fn first_column(&self) -> Option<&str> {
-        self.terms.first()?.column.as_deref()
+    pub fn first_column(&self) -> Option<&SqlName> {
+        self.terms.first()?.column.as_ref()
     }
 
     /// The text that `SQLite` stores for it, with `name` in place of its own if one is given.

@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use crate::text::name::SqlName;
 use sqlite3_parser::lexer::Splitter;
 use sqlite3_parser::lexer::sql::Tokenizer;
 
@@ -58,13 +59,13 @@ pub(crate) fn lenient_places(sql: &str) -> Vec<Range<usize>> {
 }
 
 /// A name without its quotes, in any of the four styles that `SQLite` accepts.
-pub fn unquoted(word: &str) -> String {
+pub fn unquoted(word: &str) -> SqlName {
     let inner = word.get(1..word.len().saturating_sub(1)).unwrap_or_default();
     match word.chars().next() {
-        Some('[') => inner.to_owned(),
+        Some('[') => inner.into(),
         Some(quote @ ('"' | '`' | '\'')) => {
-            inner.replace(&format!("{quote}{quote}"), &quote.to_string())
+            inner.replace(&format!("{quote}{quote}"), &quote.to_string()).into()
         }
-        _ => word.to_owned(),
+        _ => word.into(),
     }
 }

@@ -49,15 +49,15 @@ pub struct Source {
 /// A result column. Its name is in lower case, and empty for an expression without an alias.
 pub struct Output {
     pub expression: String,
-    pub name: String,
+    pub name: SqlName,
     pub has_alias: bool,
 }
 
 /// `name` or `qualifier.name`, in lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnName {
-    pub qualifier: Option<String>,
-    pub name: String,
+    pub qualifier: Option<SqlName>,
+    pub name: SqlName,
 }
 
 /// `left [NOT] IN (query)`, where `left` is `column`, or a row value that begins with it.
@@ -311,7 +311,7 @@ impl Output {
             let expression = tokens.text(0..last - usize::from(has_keyword)).to_owned();
             return Self {
                 expression,
-                name: tokens.name(last).to_ascii_lowercase(),
+                name: tokens.name(last).to_ascii_lowercase().into(),
                 has_alias: true,
             };
         }
@@ -346,7 +346,7 @@ impl ColumnName {
     }
 
     fn ending_at(tokens: &Tokens<'_>, last: usize) -> Self {
-        let lower = |at: usize| tokens.name(at).to_ascii_lowercase();
+        let lower = |at: usize| SqlName::from(tokens.name(at).to_ascii_lowercase());
         let qualifier = tokens.is(last.wrapping_sub(1), ".").then(|| lower(last.wrapping_sub(2)));
         Self { qualifier, name: lower(last) }
     }
@@ -358,7 +358,7 @@ impl ColumnName {
 
     /// Whether it may belong to the table that is called `alias`.
     pub fn fits(&self, alias: &str) -> bool {
-        self.qualifier.as_ref().is_none_or(|qualifier| qualifier.eq_ignore_ascii_case(alias))
+        self.qualifier.as_ref().is_none_or(|qualifier| qualifier == alias)
     }
 
     /// The two columns of a term that compares them by one of `signs`.
@@ -501,7 +501,7 @@ mod tests {
                    FROM t AS left JOIN u ON u.right = left LEFT OUTER JOIN v natural_v \
                    WHERE CASE WHEN end > 1 AND a THEN 1 END AND (a BETWEEN 1 AND 2 AND (b OR c))";
         let select = Select::parse(sql).expect("a select");
-        let names: Vec<String> = select.outputs().into_iter().map(|one| one.name).collect();
+        let names: Vec<String> = select.outputs().into_iter().map(|one| one.name.into()).collect();
         assert_eq!(names, ["b", "c", "d", "", "m", "end", ""]);
         let sources = select.sources.iter().map(|one| (&*one.alias, one.is_left_joined));
         assert!(sources.eq([("left", false), ("u", false), ("natural_v", true)]));

@@ -137,7 +137,7 @@ impl<'t> Tokens<'t> {
 
     /// Returns the token at `at` as a name, without its quotes.
     pub fn name(&self, at: usize) -> SqlName {
-        lexer::unquoted(self.word(at)).into()
+        lexer::unquoted(self.word(at))
     }
 
     /// Returns the name at `at` without any schema prefix, and the number of the token after it.

@@ -21,7 +21,7 @@ pub struct CreateTrigger {
 pub enum Event {
     Insert,
     /// With the columns after `OF`. If there are none, every update fires it.
-    Update(Vec<String>),
+    Update(Vec<SqlName>),
     Delete,
 }
 
@@ -43,7 +43,9 @@ impl CreateTrigger {
         let event = match tokens.word(verb).to_ascii_lowercase().as_str() {
             "insert" => Event::Insert,
             "delete" => Event::Delete,
-            _ => Event::Update(tokens.listed_names(verb + 2..on)),
+            _ => Event::Update(
+                tokens.items(verb + 2..on).iter().map(|item| tokens.name(item.start)).collect(),
+            ),
         };
         let part = |span| ParsedSql::new(tokens.text(span));
         Some(Self {

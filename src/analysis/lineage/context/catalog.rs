@@ -154,7 +154,7 @@ impl<'a> Catalog<'a> {
 
     /// The scope of an index's expressions, for a row with these `values`.
     pub fn scope_of_row(&self, shape: &TableShape, values: &[Value]) -> Scope<'static> {
-        let names = shape.table.columns.iter().map(|column| column.name.to_string()).collect();
+        let names = shape.table.columns.iter().map(|column| column.name.clone()).collect();
         self.scope(vec![Binding { names, values: values.to_vec(), ..Binding::default() }])
     }
 

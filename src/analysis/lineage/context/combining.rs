@@ -28,7 +28,7 @@ pub(crate) fn partition_terms<'a>(
         Over::Window(Window { base: Some(name), .. }) | Over::Name(name) => unquoted(name.0),
         Over::Window(window) => return window.partition_by.unwrap_or_default(),
     };
-    let found = defined.iter().rfind(|one| unquoted(one.name.0).eq_ignore_ascii_case(&name));
+    let found = defined.iter().rfind(|one| unquoted(one.name.0) == name);
     found.and_then(|one| one.window.partition_by).unwrap_or_default()
 }
 
@@ -52,7 +52,8 @@ pub(crate) fn min_max_argument<'a>(expr: &'a Expr<'a>) -> Option<&'a Expr<'a>> {
 }
 
 fn is_min_or_max(name: &str) -> bool {
-    ["min", "max"].iter().any(|one| one.eq_ignore_ascii_case(&unquoted(name)))
+    let name = unquoted(name);
+    name == "min" || name == "max"
 }
 
 /// The calls of a query that combine rows.

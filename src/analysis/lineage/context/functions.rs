@@ -9,7 +9,7 @@ use crate::text::name::SqlName;
 pub(crate) struct Functions {
     known: Vec<Overload>,
     /// The user's functions whose answers to the current statement are not remembered.
-    pub volatile_calls: Vec<String>,
+    pub volatile_calls: Vec<SqlName>,
 }
 
 /// A row of `pragma_function_list`.
@@ -43,12 +43,12 @@ impl Functions {
 
     /// Whether the function `name` may give another value for the same arguments, whatever the time is.
     pub fn is_random(&self, name: &str) -> bool {
-        let is_named = |other: &str| other.eq_ignore_ascii_case(name);
+        let is_clock =
+            |one: &Overload| db::clock::CLOCKS.iter().any(|(clock, ..)| one.name == *clock);
         let mut all = self.overloads(name).peekable();
-        self.volatile_calls.iter().any(|other| is_named(other))
+        self.volatile_calls.iter().any(|other| other == name)
             || all.peek().is_some()
-                && all.all(|one| !one.is_aggregate && !one.is_deterministic)
-                && !db::clock::CLOCKS.iter().any(|(clock, ..)| is_named(clock))
+                && all.all(|one| !one.is_aggregate && !one.is_deterministic && !is_clock(one))
     }
 
     pub fn count_random_calls(&self, sql: &ParsedSql) -> usize {

@@ -106,7 +106,7 @@ impl StatementState<'_> {
                 part.values.push(part.values[alias].clone());
             }
         }
-        let names = shape.table.columns.iter().map(|column| column.name.to_string()).collect();
+        let names = shape.table.columns.iter().map(|column| column.name.clone()).collect();
         Relation { names, parts, object: Some(object), has_rowid: shape.rowid().is_some() }
     }
 

@@ -46,7 +46,7 @@ impl FileTracer<'_> {
                 self.catalog.objects[object].uses.extend(is_unique.then_some(operation));
                 (
                     sql.clone(),
-                    Role::CreateIndex { object, name: name.to_string(), is_unique, is_on_source },
+                    Role::CreateIndex { object, name: name.clone(), is_unique, is_on_source },
                 )
             }
             (Ddl::Create { kind, name }, _) => {
@@ -62,7 +62,7 @@ impl FileTracer<'_> {
                 if keys(self) != before {
                     self.risks.hide_duplicates(object);
                 }
-                (drop(kind, name), Role::DropIndex { object, name: name.to_string() })
+                (drop(kind, name), Role::DropIndex { object, name: name.clone() })
             }
             (Ddl::Drop { kind, name }, Some(object)) => {
                 self.catalog.objects[object].is_dropped = true;

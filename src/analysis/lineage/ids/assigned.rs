@@ -135,7 +135,7 @@ pub(crate) fn check_id_conflicts(
     let Some(first) = parts.iter().position(is_assigned) else { return Ok(()) };
     let table = catalog.objects[target.object].name.clone();
     let checked = checked_names(&catalog.definition("table", &table)?.unwrap_or_default());
-    let mut read = names_in(upsert).into_iter().map(SqlName::from).chain(checked);
+    let mut read = names_in(upsert).into_iter().chain(checked);
     let is_id = |at: usize| is_from_assigned(Some(shape), &parts[first].values, at);
     if read.any(|name| shape.position(&name).is_some_and(is_id))
         || !parts[first.max(older)..].iter().all(is_assigned)
@@ -153,7 +153,7 @@ pub(crate) fn is_from_assigned(shape: Option<&TableShape>, row: &[Value], at: us
 }
 
 /// The names in the expressions of an upsert.
-fn names_in(upsert: Option<&Upsert<'_>>) -> Vec<String> {
+fn names_in(upsert: Option<&Upsert<'_>>) -> Vec<SqlName> {
     let (mut names, mut waiting) = (Vec::new(), Vec::new());
     for clause in std::iter::successors(upsert, |clause| clause.next) {
         if let UpsertDo::Set { sets, where_clause } = &clause.do_clause {

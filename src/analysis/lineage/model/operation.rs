@@ -70,13 +70,13 @@ pub enum Role {
     /// `is_on_source` if the statement would also run before the file.
     CreateIndex {
         object: ObjectId,
-        name: String,
+        name: SqlName,
         is_unique: bool,
         is_on_source: bool,
     },
     DropIndex {
         object: ObjectId,
-        name: String,
+        name: SqlName,
     },
     /// Creates a trigger or a view.
     Create(Use),

@@ -10,6 +10,7 @@ use crate::connection::Equipment;
 use crate::db::explain::bytecode;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
+use crate::text::name::SqlName;
 
 /// A deterministic function, for one number of arguments.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +28,7 @@ pub(crate) struct Scalar {
 pub struct Scalars {
     /// An empty database. Unlike a copy of the schema, it has no stand-ins for the application's functions.
     pub conn: Connection,
-    replaced: Vec<String>,
+    replaced: Vec<SqlName>,
     /// Whether the file calls functions that run in workers. One of those may serve `REGEXP`.
     has_workers: bool,
     answers: RefCell<HashMap<(String, usize), Option<Scalar>>>,
@@ -39,7 +40,13 @@ impl Scalars {
         equipment.equip(&conn)?;
         Ok(Self {
             conn,
-            replaced: equipment.functions.replaced_functions().to_vec(),
+            replaced: equipment
+                .functions
+                .replaced_functions()
+                .iter()
+                .cloned()
+                .map(SqlName::from)
+                .collect(),
             has_workers: steps.iter().any(|step| step.calls_functions),
             answers: RefCell::default(),
         })
@@ -65,7 +72,7 @@ impl Scalars {
         Some(Scalar {
             compares: program.iter().any(|instruction| instruction.opcode == "CollSeq"),
             reads_subtypes: self.conn.has("list functions", SUBTYPE, [name]).ok()?,
-            is_replaced: self.replaced.iter().any(|other| other.eq_ignore_ascii_case(name)),
+            is_replaced: self.replaced.iter().any(|other| other == name),
         })
     }
 }

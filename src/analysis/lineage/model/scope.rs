@@ -16,7 +16,7 @@ use crate::text::name::SqlName;
 /// The rows of a table or a query.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Relation {
-    pub names: Vec<String>,
+    pub names: Vec<SqlName>,
     pub parts: Vec<Part>,
     /// `None` unless these are the rows of a stored table.
     pub object: Option<ObjectId>,
@@ -24,7 +24,7 @@ pub(crate) struct Relation {
 }
 
 impl Relation {
-    pub fn new(names: Vec<String>, parts: Vec<Part>) -> Self {
+    pub fn new(names: Vec<SqlName>, parts: Vec<Part>) -> Self {
         Self { names, parts, ..Self::default() }
     }
 }
@@ -32,7 +32,7 @@ impl Relation {
 /// The result columns of one arm of a query.
 #[derive(Default)]
 pub(crate) struct ResultColumns {
-    pub names: Vec<String>,
+    pub names: Vec<SqlName>,
     pub values: Vec<Value>,
 }
 
@@ -41,11 +41,11 @@ pub(crate) struct ResultColumns {
 pub(crate) struct Binding {
     /// Empty for the row of a trigger, whose names are `new.x` and `old.x`.
     pub alias: SqlName,
-    pub names: Vec<String>,
+    pub names: Vec<SqlName>,
     /// One for each name; then one for the rowid, if it has one.
     pub values: Vec<Value>,
     /// The columns that `USING` has merged into earlier ones.
-    pub merged: Vec<String>,
+    pub merged: Vec<SqlName>,
     pub object: Option<ObjectId>,
     pub relative: Relative,
     /// Further names of its last value, which `*` leaves out.
@@ -64,16 +64,15 @@ pub(crate) enum Relative {
 
 impl Binding {
     pub fn position(&self, name: &str) -> Option<usize> {
-        self.names.iter().position(|other| other.eq_ignore_ascii_case(name))
+        self.names.iter().position(|other| other == name)
     }
 
-    fn find(&self, table: Option<&str>, name: &str) -> Option<usize> {
+    fn find(&self, table: Option<&str>, name: &SqlName) -> Option<usize> {
         match table {
             Some(table) if self.alias.is_empty() => self.position(&format!("{table}.{name}")),
             Some(table) if table != self.alias => None,
             _ => self.position(name).or_else(|| {
-                let is_rowid =
-                    ROWID.iter().chain(self.hidden).any(|one| one.eq_ignore_ascii_case(name));
+                let is_rowid = ROWID.iter().chain(self.hidden).any(|one| one == name);
                 (is_rowid && self.values.len() > self.names.len()).then_some(self.names.len())
             }),
         }
@@ -84,7 +83,7 @@ impl Binding {
 pub(crate) struct Scope<'s> {
     pub bindings: Vec<Binding>,
     /// The aliases of result columns.
-    pub aliases: Vec<(String, Value)>,
+    pub aliases: Vec<(SqlName, Value)>,
     pub outer: Option<&'s Scope<'s>>,
     /// Whether `LIKE` is known to ignore case, as it does where a lineage is evaluated.
     pub has_usual_like: bool,
@@ -116,12 +115,12 @@ impl Scope<'_> {
         (found.is_some() || !is_boolean).then_some(found)
     }
 
-    fn find(&self, table: Option<&str>, name: &str) -> Option<Found<'_>> {
+    fn find(&self, table: Option<&str>, name: &SqlName) -> Option<Found<'_>> {
         let columns = self.bindings.iter().filter_map(|one| Some((one, one.find(table, name)?)));
         // A column wins over the rowid of another table.
         let column = columns.min_by_key(|(binding, at)| *at == binding.names.len());
         let alias = || {
-            let is_named = |(alias, _): &&(String, Value)| alias.eq_ignore_ascii_case(name);
+            let is_named = |(alias, _): &&(SqlName, Value)| alias == name;
             self.aliases.iter().find(is_named).filter(|_| table.is_none())
         };
         column

@@ -42,7 +42,7 @@ impl Part {
                     n.parse::<usize>().ok().and_then(|n| n.checked_sub(1))
                 }
                 Expr::Id(_) | Expr::Name(_) => {
-                    names.iter().position(|name| name.eq_ignore_ascii_case(&column_name(term)))
+                    names.iter().position(|name| name == column_name(term))
                 }
                 _ => None,
             };

@@ -12,12 +12,13 @@ use super::table::TableShape;
 use crate::db::ROWID;
 use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
+use crate::text::name::SqlName;
 
 /// The table that a statement writes.
 pub(crate) struct Target<'t> {
     pub object: ObjectId,
     pub shape: TableShape,
-    pub alias: String,
+    pub alias: SqlName,
     /// The rows for which a trigger runs the statement.
     pub fired: Option<&'t Relation>,
     pub conflict: Option<ResolveType>,
@@ -64,7 +65,7 @@ pub(crate) fn trigger_rows(shape: &TableShape, rows: &[Part]) -> Relation {
     columns.extend(shape.rowid().into_iter().flat_map(|at| ROWID.map(|name| (name, at))));
     let sides = [("old", 0), ("new", shape.columns.len())];
     let all = || sides.iter().flat_map(|side| columns.iter().map(move |column| (side, column)));
-    let names = all().map(|((side, _), (name, _))| format!("{side}.{name}")).collect();
+    let names = all().map(|((side, _), (name, _))| format!("{side}.{name}").into()).collect();
     let part = |part: &Part| {
         // A trigger's row has the collations of its columns, but only its rowid has an affinity.
         let value = |((_, first), (_, at)): (&(&str, usize), &(&str, usize))| {

@@ -76,9 +76,7 @@ impl<'a> QueryTracer<'_, 'a> {
             .filter(|one| table.as_ref().is_none_or(|table| table == one.alias))
         {
             for (at, name) in binding.names.iter().enumerate() {
-                if table.is_some()
-                    || !binding.merged.iter().any(|one| one.eq_ignore_ascii_case(name))
-                {
+                if table.is_some() || !binding.merged.contains(name) {
                     self.note_read(binding, at)?;
                     names.push(name.clone());
                     values.push(binding.values[at].clone());

@@ -11,15 +11,16 @@ use super::super::syntax::{InnerJoin, conjuncts, unquoted};
 use super::QueryTracer;
 use super::leading::Wanted;
 use super::subquery::Usage;
+use crate::text::name::SqlName;
 
 /// One table of a `FROM` clause.
 #[derive(Clone)]
 pub(crate) struct Item<'a> {
-    pub alias: String,
+    pub alias: SqlName,
     pub relation: Relation,
     pub is_outer: bool,
     pub on: Vec<&'a Expr<'a>>,
-    pub using: Vec<String>,
+    pub using: Vec<SqlName>,
     arguments: &'a [Expr<'a>],
     /// The columns that `*` leaves out.
     hidden: &'static [&'static str],
@@ -30,7 +31,7 @@ pub(crate) struct Item<'a> {
 }
 
 impl Item<'_> {
-    pub fn new(alias: String, relation: Relation) -> Self {
+    pub fn new(alias: SqlName, relation: Relation) -> Self {
         Self {
             alias,
             relation,
@@ -46,7 +47,7 @@ impl Item<'_> {
 
     /// The rows for which a trigger fires. They have no alias, because their names begin with `old.` or `new.`.
     pub fn of_trigger_rows(rows: Relation) -> Self {
-        Self::new(String::new(), rows)
+        Self::new(SqlName::default(), rows)
     }
 
     /// Whether each row of the join has a row of this table, which can then be its root.
@@ -72,7 +73,7 @@ impl Item<'_> {
             Value { collation: value.collation.outside(), ..value }
         };
         Binding {
-            alias: self.alias.clone().into(),
+            alias: self.alias.clone(),
             names: names.clone(),
             values: (0..names.len() + usize::from(*has_rowid)).map(value).collect(),
             merged: self.using.clone(),
@@ -88,7 +89,7 @@ pub(crate) struct Join<'a> {
     pub items: Vec<Item<'a>>,
     pub conditions: Vec<&'a Expr<'a>>,
     /// The aliases of its result columns, which hide the columns of outer queries from the conditions.
-    pub aliases: Vec<String>,
+    pub aliases: Vec<SqlName>,
     /// The number of the first item of its `FROM`. The table of an `UPDATE` comes before that.
     pub first: usize,
     /// Set if it has one table, and needs only a few of the rows that meet its conditions.
@@ -109,7 +110,7 @@ impl<'a> Join<'a> {
     /// The join of two tables, whose rows are `relations`.
     pub fn of_inner(inner: &InnerJoin<'a>, relations: [Relation; 2]) -> Self {
         let tables = inner.tables.iter().zip(relations);
-        let items = tables.map(|(table, rows)| Item::new(table.alias.to_string(), rows)).collect();
+        let items = tables.map(|(table, rows)| Item::new(table.alias.clone(), rows)).collect();
         Self { conditions: inner.conditions.clone(), ..Self::new(items, None) }
     }
 }
@@ -152,12 +153,10 @@ impl<'a> QueryTracer<'_, 'a> {
                     item.using = names.iter().map(|name| unquoted(name.0)).collect();
                 }
                 None if kind.contains(JoinType::NATURAL) => {
-                    let earlier: Vec<&String> =
+                    let earlier: Vec<&SqlName> =
                         items.iter().flat_map(|one| &one.relation.names).collect();
                     item.using.clone_from(&item.relation.names);
-                    item.using.retain(|name| {
-                        !name.is_empty() && earlier.iter().any(|one| one.eq_ignore_ascii_case(name))
-                    });
+                    item.using.retain(|name| !name.is_empty() && earlier.contains(&name));
                 }
                 None => {}
             }
@@ -198,7 +197,7 @@ impl<'a> QueryTracer<'_, 'a> {
                 let names = ["key", "value", "type", "atom", "id", "parent", "fullkey", "path"];
                 let part =
                     Part { values: vec![Value::default(); names.len() + 1], ..Part::default() };
-                let relation = Relation::new(names.map(str::to_owned).to_vec(), vec![part]);
+                let relation = Relation::new(names.map(SqlName::from).to_vec(), vec![part]);
                 let item =
                     Item::new(alias(named, name.name.0), Relation { has_rowid: true, ..relation });
                 Ok(Item {

@@ -48,9 +48,7 @@ impl<'a> Wanted<'a> {
                 // In an ORDER BY, an alias hides a column.
                 let is_no_alias = |term: &&SortedColumn<'_>| {
                     matches!(term.expr, Expr::Qualified(..))
-                        || !aliases
-                            .iter()
-                            .any(|one| one.eq_ignore_ascii_case(&column_name(&term.expr)))
+                        || !aliases.contains(&column_name(&term.expr))
                 };
                 let terms = select.order_by?.iter().take_while(is_no_alias);
                 let order: Vec<_> = terms.map(|term| (&term.expr, direction(term))).collect();
@@ -58,7 +56,7 @@ impl<'a> Wanted<'a> {
                 (!order.is_empty()).then_some(Self { rows, order })
             }
             ([only @ Expr::FunctionCall { name, .. }], _) => {
-                let is_max = unquoted(name.0).eq_ignore_ascii_case("max");
+                let is_max = unquoted(name.0) == "max";
                 let direction = if is_max { "DESC" } else { "NULLS LAST" };
                 Some(Self { rows: 1, order: vec![(min_max_argument(only)?, direction)] })
             }

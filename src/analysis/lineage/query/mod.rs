@@ -28,6 +28,7 @@ use super::model::{Binding, Kind, Relation, Use};
 use super::syntax::unquoted;
 use super::volatile::{Volatility, check_random};
 use crate::db::Sql;
+use crate::text::name::SqlName;
 
 pub(crate) struct QueryTracer<'q, 'a> {
     /// Mutable because a table becomes an object when it is first named.
@@ -48,9 +49,7 @@ impl<'a> QueryTracer<'_, 'a> {
     /// The rows of a table, a view or a common table expression.
     pub fn trace_name(&mut self, name: &QualifiedName<'_>) -> Result<Relation, TraceError> {
         let (is_bare, name) = (name.db_name.is_none(), unquoted(name.name.0));
-        let is_named = |one: &&CommonTableExpr<'_>| {
-            is_bare && unquoted(one.tbl_name.0).eq_ignore_ascii_case(&name)
-        };
+        let is_named = |one: &&CommonTableExpr<'_>| is_bare && unquoted(one.tbl_name.0) == name;
         let mut withs = self.statement.nesting.withs.iter().copied().enumerate().rev();
         if let Some((at, table)) =
             withs.find_map(|(at, all)| Some((at, all.iter().find(is_named)?)))
@@ -69,7 +68,7 @@ impl<'a> QueryTracer<'_, 'a> {
         let relation = self.with_only(0, |this| this.trace_select(select))?;
         let sql = "SELECT name FROM pragma_table_info(?1)";
         let names = self.catalog.scratch.all("read a view", sql, [&name], |row| row.get(0))?;
-        let names = Some(names).filter(|all: &Vec<String>| all.len() == relation.names.len());
+        let names = Some(names).filter(|all: &Vec<SqlName>| all.len() == relation.names.len());
         Ok(Relation { names: names.ok_or(Opaque("a view is not understood"))?, ..relation })
     }
 

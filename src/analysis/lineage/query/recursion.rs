@@ -13,18 +13,19 @@ use super::super::syntax::{arms, unquoted};
 use super::QueryTracer;
 use super::columns::rename_columns;
 use super::join::{Item, Join};
+use crate::text::name::SqlName;
 
 /// The name by which `arm` reads `table`, if it reads nothing else.
-fn own_alias(arm: &OneSelect<'_>, table: &str) -> Option<String> {
+fn own_alias(arm: &OneSelect<'_>, table: &str) -> Option<SqlName> {
     let OneSelect::Select { from: Some(FromClause { select: Some(only), joins, .. }), .. } = arm
     else {
         return None;
     };
     let SelectTable::Table(name, alias, _) = only else { return None };
-    let is_own = name.db_name.is_none() && unquoted(name.name.0).eq_ignore_ascii_case(table);
+    let is_own = name.db_name.is_none() && unquoted(name.name.0) == table;
     (is_own && joins.iter().flatten().next().is_none()).then(|| match alias {
         Some(As::As(alias) | As::Elided(alias)) => unquoted(alias.0),
-        None => table.to_owned(),
+        None => table.into(),
     })
 }
 
@@ -79,8 +80,8 @@ impl<'a> QueryTracer<'_, 'a> {
     fn find_unchanged_columns(
         &mut self,
         step: &'a OneSelect<'a>,
-        alias: String,
-        names: &[String],
+        alias: SqlName,
+        names: &[SqlName],
     ) -> Result<Vec<bool>, TraceError> {
         let OneSelect::Select { where_clause, .. } = step else { return Ok(Vec::new()) };
         let marker = |at: usize| Value {

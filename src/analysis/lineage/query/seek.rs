@@ -63,9 +63,7 @@ fn sought_source<'a>(
         .map_or_else(|| table.clone(), |(As::As(name) | As::Elided(name))| unquoted(name.0));
     let column = match sought_term(functions, select, columns)? {
         term @ (Expr::Id(_) | Expr::Name(_)) => column_name(term),
-        Expr::Qualified(of, name) if unquoted(of.0).eq_ignore_ascii_case(&own_name) => {
-            unquoted(name.0)
-        }
+        Expr::Qualified(of, name) if unquoted(of.0) == own_name => unquoted(name.0),
         _ => return None,
     };
     let mut defined = statement
@@ -75,7 +73,7 @@ fn sought_source<'a>(
         .copied()
         .chain(select.with.as_ref().map(|with| with.ctes))
         .flatten();
-    if defined.any(|one| unquoted(one.tbl_name.0).eq_ignore_ascii_case(&table)) {
+    if defined.any(|one| unquoted(one.tbl_name.0) == table) {
         return None;
     }
     let object = catalog.objects.iter().find(|one| !one.is_dropped && one.name == table)?;
@@ -120,8 +118,7 @@ fn sought_term<'a>(
     select: &'a Select<'a>,
     columns: &'a [ResultColumn<'a>],
 ) -> Option<&'a Expr<'a>> {
-    let is_alias =
-        |term| aliases(columns).iter().any(|one| one.eq_ignore_ascii_case(&column_name(term)));
+    let is_alias = |term| aliases(columns).contains(&column_name(term));
     match list_aggregates(functions, columns)?[..] {
         [] => first_row_by(select).filter(|term| !is_alias(term)),
         [only] if select.order_by.is_none() && select.limit.is_none() => min_max_argument(only),

@@ -18,6 +18,7 @@ use super::super::model::{Class, Part, Relation, Scope, Value};
 use super::super::syntax::{InnerJoin, NamedTable, aliases, column_name, seed_and_step, unquoted};
 use super::QueryTracer;
 use super::join::Join;
+use crate::text::name::SqlName;
 
 /// The query `SELECT max(column) FROM table`.
 #[derive(PartialEq)]
@@ -105,7 +106,7 @@ impl<'a> QueryTracer<'_, 'a> {
 fn read_series<'a>(
     defined: &'a [CommonTableExpr<'a>],
     series: &NamedTable<'_>,
-) -> Option<(String, Maximum)> {
+) -> Option<(SqlName, Maximum)> {
     let definition = find_definition(defined, series)?;
     let ([seed, step], number) = (seed_and_step(definition.select)?, only_name(definition)?);
     let (seed, step) = (Scalar::of(seed)?, Scalar::of(step)?);
@@ -141,7 +142,7 @@ fn read_maximum<'a>(select: &'a Select<'a>) -> Option<Maximum> {
         matches!(value, Expr::FunctionCall { name, .. } if name.0.eq_ignore_ascii_case("max"));
     let column = column_name(argument);
     (is_max && table.has_column(argument, &column))
-        .then(|| Maximum { table: unquoted(table.name.name.0), column })
+        .then(|| Maximum { table: unquoted(table.name.name.0).into(), column: column.into() })
 }
 
 fn find_definition<'a>(
@@ -152,7 +153,7 @@ fn find_definition<'a>(
 }
 
 /// The declared name of the column of a table that has only one.
-fn only_name(table: &CommonTableExpr<'_>) -> Option<String> {
+fn only_name(table: &CommonTableExpr<'_>) -> Option<SqlName> {
     match (table.columns, &table.select.body.select) {
         (Some([column]), _) => Some(unquoted(column.col_name.0)),
         (None, OneSelect::Select { columns: columns @ [_], .. }) => aliases(columns).pop(),

@@ -190,7 +190,7 @@ impl<'a> QueryTracer<'_, 'a> {
                         values.push(merged.unwrap_or(value));
                     }
                 }
-                let names = (1..=values.len()).map(|n| format!("column{n}")).collect();
+                let names = (1..=values.len()).map(|n| format!("column{n}").into()).collect();
                 Ok(ResultColumns { names, values })
             }
             OneSelect::Select { columns, from, where_clause, group_by, .. } => {

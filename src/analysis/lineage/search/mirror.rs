@@ -130,7 +130,7 @@ impl Pair<'_> {
 
     /// A statement that removes old values from the index, or stores new ones.
     fn read_write(&self, command: &TriggerCmd<'_>) -> Option<IndexWrite> {
-        written_table(command).filter(|name| name.eq_ignore_ascii_case(self.index))?;
+        written_table(command).filter(|name| name == self.index)?;
         match self.scopes().map(|scope| read_command(&scope, self.index, command)) {
             [old @ Some(IndexWrite::Remove { .. }), _] => old,
             [_, Some(IndexWrite::Remove { .. })] => None,

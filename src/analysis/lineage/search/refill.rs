@@ -217,7 +217,7 @@ impl Refill {
 
 /// The query for the rowid and the values of the `entry` of the row `?1` of `table`, in the order of the index's columns.
 fn select_entry(search: &Search, table: &str, Entry { rowid, values }: &Entry) -> String {
-    let value = |column: &String| values.iter().find(|(name, _)| name.eq_ignore_ascii_case(column));
+    let value = |column: &String| values.iter().find(|(name, _)| name == column);
     let values = list(search.columns.iter().filter_map(value).map(|(_, sql)| sql.clone()));
     format!("SELECT {rowid}, {values} FROM main.{table} WHERE {rowid} = ?1")
 }
@@ -225,7 +225,7 @@ fn select_entry(search: &Search, table: &str, Entry { rowid, values }: &Entry) -
 /// The condition that `entries` lacks the `entry` of a row of `table`, or has another. It concerns `only` one rowid, if
 /// that is given.
 fn differs(entries: &str, table: &str, entry: &Entry, only: Option<&str>) -> String {
-    let rowid = ("rowid".to_owned(), entry.rowid.clone());
+    let rowid = ("rowid".into(), entry.rowid.clone());
     let numbered = || [&rowid].into_iter().chain(&entry.values).zip(0..);
     let values = list(numbered().map(|((_, sql), n)| format!("{sql} AS v{n}")));
     let same = all(numbered().map(|((name, _), n)| format!("entry.{} IS +own.v{n}", ident(name))));

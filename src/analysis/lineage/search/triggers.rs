@@ -21,9 +21,10 @@ use super::table::Search;
 use crate::db::quote::{all, ident, list};
 use crate::db::{ROWID, Sql};
 use crate::lineage::index_types::ObjectId;
+use crate::text::name::SqlName;
 
 /// Columns of an index in lower case, each with an expression over the source row. They are sorted.
-pub(super) type Values = Vec<(String, String)>;
+pub(super) type Values = Vec<(SqlName, String)>;
 
 /// A statement of a trigger. Each expression is a lineage.
 pub(super) enum IndexWrite {
@@ -96,8 +97,9 @@ fn sorted_values<'e, 'a: 'e>(
     scope: &Scope<'_>,
     values: impl Iterator<Item = (&'e str, &'e Expr<'a>)>,
 ) -> Option<Values> {
-    let value =
-        |(name, expr)| Some((unquoted(name).to_ascii_lowercase(), lineage_sql(scope, expr)?));
+    let value = |(name, expr)| {
+        Some((unquoted(name).to_ascii_lowercase().into(), lineage_sql(scope, expr)?))
+    };
     let mut values: Values = values.map(value).collect::<Option<_>>()?;
     values.sort();
     Some(values)
@@ -130,11 +132,11 @@ pub(super) fn read_command(
             };
             let [row] = &rows[..] else { return None };
             let mut values = sorted_values(scope, names.iter().map(|name| name.0).zip(row.iter()))?;
-            let mut take = |is_named: &dyn Fn(&str) -> bool| {
+            let mut take = |is_named: &dyn Fn(&SqlName) -> bool| {
                 values.iter().position(|(name, _)| is_named(name)).map(|at| values.remove(at).1)
             };
-            let rowid = take(&is_rowid)?;
-            match take(&|name| name.eq_ignore_ascii_case(index)).as_deref() {
+            let rowid = take(&|name| is_rowid(name))?;
+            match take(&|name| name == index).as_deref() {
                 Some("'delete'") => Some(IndexWrite::Remove { rowid, values: Some(values) }),
                 Some(_) => None,
                 None => {
@@ -239,7 +241,7 @@ pub(super) fn row_scope(
     Scope { bindings: vec![row], ..empty.clone() }
 }
 
-pub(super) fn written_table(command: &TriggerCmd<'_>) -> Option<String> {
+pub(super) fn written_table(command: &TriggerCmd<'_>) -> Option<SqlName> {
     match command {
         TriggerCmd::Insert { tbl_name, .. }
         | TriggerCmd::Update { tbl_name, .. }
@@ -309,7 +311,7 @@ fn has_entries(
     let (search, mut values) = (&sequence.search, values.clone());
     for name in search.columns.iter().map(|name| name.to_ascii_lowercase()) {
         if values.iter().all(|(other, _)| *other != name) {
-            values.push((name, "NULL".to_owned()));
+            values.push((name.into(), "NULL".to_owned()));
         }
     }
     if search.has_content {

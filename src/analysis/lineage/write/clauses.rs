@@ -12,6 +12,7 @@ use super::super::syntax::{NamedTable, operands, unquoted};
 use super::WriteTracer;
 use crate::db::ROWID;
 use crate::db::explain::query_plan;
+use crate::text::name::SqlName;
 
 impl<'a> WriteTracer<'_, 'a> {
     /// Traces the conditions of an `UPDATE` or a `DELETE` for one part of its table.
@@ -138,7 +139,7 @@ fn tables_of<'a>(select: &'a Select<'a>) -> Option<Vec<NamedTable<'a>>> {
 fn names_fired_row(shape: &TableShape, join: &Join<'_>, scope: &Scope<'_>) -> bool {
     let column = |expr: &Expr<'_>, is_fired: bool| {
         let Some(Some(Found::Column(binding, at))) = scope.resolve(expr) else { return None };
-        let name = binding.names.get(at).map_or(ROWID[0], String::as_str);
+        let name = binding.names.get(at).map_or(ROWID[0], SqlName::as_str);
         if is_fired {
             shape.position(name.split_once('.').filter(|_| binding.alias.is_empty())?.1)
         } else {

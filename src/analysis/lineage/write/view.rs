@@ -95,11 +95,7 @@ impl<'a> WriteTracer<'_, 'a> {
             let fires = match (event, statement) {
                 (TriggerEvent::UpdateOf(names), Stmt::Update { sets, .. }) => {
                     let mut set = sets.iter().flat_map(|set| set.col_names.iter());
-                    set.any(|one| {
-                        let is_same =
-                            |other: &str| unquoted(other).eq_ignore_ascii_case(&unquoted(one.0));
-                        names.iter().any(|other| is_same(other.0))
-                    })
+                    set.any(|one| names.iter().any(|other| unquoted(other.0) == unquoted(one.0)))
                 }
                 (TriggerEvent::Insert, Stmt::Insert { .. })
                 | (TriggerEvent::Update, Stmt::Update { .. })
@@ -132,7 +128,7 @@ impl<'a> WriteTracer<'_, 'a> {
 
 fn position(view: &Relation, name: &str) -> Result<usize, TraceError> {
     let name = unquoted(name);
-    let found = view.names.iter().position(|one| one.eq_ignore_ascii_case(&name));
+    let found = view.names.iter().position(|one| *one == name);
     found.ok_or(Opaque("it names an unknown column of a view"))
 }
 
@@ -146,7 +142,8 @@ fn view_trigger_rows(view: &Relation, mut rows: Vec<Part>) -> Relation {
         value.collation = Collation::Column(collation(at % view.names.len()));
         value.forget_affinity();
     }
-    let names = |side: &'static str| view.names.iter().map(move |name| format!("{side}.{name}"));
+    let names =
+        |side: &'static str| view.names.iter().map(move |name| format!("{side}.{name}").into());
     Relation::new(names("old").chain(names("new")).collect(), rows)
 }
 

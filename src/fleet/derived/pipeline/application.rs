@@ -16,6 +16,7 @@ use crate::job::application::{Application, Mismatch, litestream_warning};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
+use crate::text::name::SqlName;
 
 /// Refuses what the application could not use, unless the options allow it. Returns the warnings.
 pub(crate) fn check(
@@ -96,10 +97,11 @@ fn as_statements(target: &Target) -> [String; 2] {
 fn apply(schema: &mut Vec<Definition>, change: &ResolvedChange) -> Vec<Written> {
     match change {
         ResolvedChange::Index(index) if index.found == Found::Absent => {
-            let (name, table) = (index.target.name.clone(), index.target.table.name.clone());
+            let (name, table) =
+                (SqlName::from(index.target.name.as_str()), index.target.table.name.clone());
             let (kind, sql) = ("index".to_owned(), index.target.create());
-            schema.push(Definition { kind, name: name.clone(), table: table.to_string(), sql });
-            vec![Written { table, index: Some(name.into()), ..Written::default() }]
+            schema.push(Definition { kind, name: name.clone(), table: table.clone(), sql });
+            vec![Written { table, index: Some(name), ..Written::default() }]
         }
         ResolvedChange::Values(subject) => {
             let Some(target) = subject.as_column() else { return Vec::new() };
@@ -115,9 +117,9 @@ fn apply(schema: &mut Vec<Definition>, change: &ResolvedChange) -> Vec<Written> 
 
 /// The column, and what the application's triggers write with it.
 fn written_by(target: &Target) -> Vec<Written> {
-    let update = |table: &str, column: &String| Written {
+    let update = |table: &str, column: &str| Written {
         table: table.into(),
-        rows: TableWrites { updates: [column.clone()].into(), ..TableWrites::default() },
+        rows: TableWrites { updates: [column.to_owned()].into(), ..TableWrites::default() },
         index: None,
     };
     let mut written = vec![update(&target.table.name, &target.column)];

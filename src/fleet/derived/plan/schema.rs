@@ -24,12 +24,13 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::Strategy;
 use crate::migration::script::ParsedSql;
 use crate::migration::{Change, Migration, OrSetChange};
+use crate::text::name::SqlName;
 
 /// One statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaStatement {
     /// The table that it makes or alters, as the migration file names it.
-    pub table: String,
+    pub table: SqlName,
     /// The statement, with the semicolon and a line break: on Corrosion as its schema files have it, with
     /// the whole table and its indexes, else what adds the column or makes the table by hand.
     pub sql: String,
@@ -40,8 +41,7 @@ pub struct SchemaStatement {
 impl SchemaStatement {
     /// Whether it is the `CREATE TABLE` of `table`.
     pub(super) fn creates(&self, table: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table)
-            && ParsedSql::new(&self.sql).has_phrase("create table")
+        self.table == table && ParsedSql::new(&self.sql).has_phrase("create table")
     }
 }
 
@@ -75,7 +75,7 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
             Change::Index(change) => {
                 let resolved = resolve_index(&conn, At(migration, index), change)?;
                 statements.push(SchemaStatement {
-                    table: resolved.target.table.name.to_string(),
+                    table: resolved.target.table.name.clone(),
                     sql: format!("{};\n", one_line(&resolved.target.create())),
                     exists: resolved.found == Found::Same,
                 });
@@ -87,7 +87,7 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
         check_agent_accepts(&conn, migration, &statements)?;
         fit_indexes(&conn, &mut statements)?;
         for (name, sql) in TABLES {
-            let (table, sql, exists) = (name.to_owned(), sql.to_owned(), has_table(&conn, name)?);
+            let (table, sql, exists) = (name.into(), sql.to_owned(), has_table(&conn, name)?);
             statements.push(SchemaStatement { table, sql, exists });
         }
     }
@@ -185,7 +185,7 @@ pub(super) fn add_column(
         format!("ALTER TABLE {} ADD COLUMN {definition};\n", table.sql())
     };
     let exists = exists && before.is_none_or(|before| before.exists);
-    let statement = SchemaStatement { table: table.name.to_string(), sql, exists };
+    let statement = SchemaStatement { table: table.name.clone(), sql, exists };
     statements.insert(known.unwrap_or(statements.len()), statement);
     Ok(())
 }
@@ -215,6 +215,10 @@ fn set(
             let by_hand = "with cr-sqlite alone (a Corrosion agent does it itself)";
             let _ = writeln!(sql, "-- {by_hand}: SELECT crsql_as_crr({});", text(name));
         }
-        SchemaStatement { table: name.clone(), sql, exists: Table::read(conn, name).is_ok() }
+        SchemaStatement {
+            table: name.as_str().into(),
+            sql,
+            exists: Table::read(conn, name).is_ok(),
+        }
     }))
 }

@@ -38,11 +38,7 @@ pub(super) fn statements(
         match (ddl, statement.added_column()) {
             (Ddl::Create { kind, name }, _) => {
                 let exists = db::definition(conn, kind, name)?.is_some();
-                all.push(SchemaStatement {
-                    table: table.into(),
-                    sql: format!("{};\n", statement.text),
-                    exists,
-                });
+                all.push(SchemaStatement { table, sql: format!("{};\n", statement.text), exists });
             }
             (Ddl::AddColumn { column, .. }, Some(definition)) => {
                 let created = all.iter_mut().find(|one| one.creates(&table));

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::db::marker::{check_proof, mark_proof};
 use crate::db::{DbError, Doing, Position, Sql};
 use crate::job::earlier::state::source;
+use crate::text::name::SqlName;
 
 words! {
     /// Where a migration or one of its changes stands.
@@ -179,9 +180,9 @@ words! {
 #[serde(from = "(String, String)", into = "(String, String)")]
 pub struct Dependency {
     /// The table, unquoted.
-    pub table: String,
+    pub table: SqlName,
     /// The column, unquoted.
-    pub column: String,
+    pub column: SqlName,
 }
 
 impl Dependency {
@@ -192,19 +193,19 @@ impl Dependency {
 
     /// Whether this is the given column. Names are compared as `SQLite` compares them.
     pub fn is(&self, table: &str, column: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+        self.table == table && self.column == column
     }
 }
 
 impl From<(String, String)> for Dependency {
     fn from((table, column): (String, String)) -> Self {
-        Self { table, column }
+        Self { table: table.into(), column: column.into() }
     }
 }
 
 impl From<Dependency> for (String, String) {
     fn from(Dependency { table, column }: Dependency) -> Self {
-        (table, column)
+        (table.into(), column.into())
     }
 }
 

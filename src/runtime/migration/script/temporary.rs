@@ -1,6 +1,7 @@
 //! Follows the temporary tables, views, indexes and triggers of a file from statement to statement.
 
 use super::action::{Action, Ddl};
+use crate::text::name::SqlName;
 use crate::text::tokens::{Span, Tokens};
 
 /// What a statement has to do with temporary objects.
@@ -14,9 +15,9 @@ pub enum Temporary {
     Target,
 }
 
-/// The temporary objects that exist: the name of each and that of its table, in lower case.
+/// The temporary objects that exist: the name of each and that of its table.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Temporaries(Vec<(String, String)>);
+pub(super) struct Temporaries(Vec<(SqlName, SqlName)>);
 
 impl Temporaries {
     /// Classifies the statement `span`, and notes what it creates, renames and drops.
@@ -26,7 +27,7 @@ impl Temporaries {
         let Some(at) = target(tokens, span.clone(), action) else {
             return self.reads(tokens, span);
         };
-        let name = tokens.qualified_name(at).0.to_ascii_lowercase();
+        let name = tokens.qualified_name(at).0;
         let on = match action {
             Action::Schema(Ddl::Create { kind, .. }) if kind == "index" || kind == "trigger" => {
                 tokens.find(at..span.end, "on").map(|on| on + 1)
@@ -47,10 +48,10 @@ impl Temporaries {
             }
             Action::Schema(Ddl::RenameTable { to, .. }) => {
                 let names = self.0.iter_mut().flat_map(|(object, table)| [object, table]);
-                names.filter(|old| **old == name).for_each(|old| *old = to.to_ascii_lowercase());
+                names.filter(|old| **old == name).for_each(|old| old.clone_from(to));
             }
             _ if is_create => {
-                let table = on.map(|on| tokens.qualified_name(on).0.to_ascii_lowercase());
+                let table = on.map(|on| tokens.qualified_name(on).0);
                 self.0.push((name.clone(), table.unwrap_or(name)));
             }
             _ => {}
@@ -64,7 +65,7 @@ impl Temporaries {
     }
 
     fn exists(&self, name: &str) -> bool {
-        self.0.iter().any(|(object, _)| object.eq_ignore_ascii_case(name))
+        self.0.iter().any(|(object, _)| object == name)
     }
 
     /// A column with the name of a temporary table counts too, which is harmless.

@@ -29,12 +29,10 @@ impl Survey {
         let way_back = way_back.flatten().and_then(|ledger| ledger.undo.way_back);
         let mut carried = Vec::new();
         for change in list_followed(conn)? {
-            let is_own = |table: &str| table.eq_ignore_ascii_case(&change.table);
+            let is_own = |table: &SqlName| table == change.table;
             // A way back may drop a table unread, and give it its former b-tree.
             let mut dropped = steps.iter().filter_map(Step::dropped_table);
-            if !(replaced.iter().copied().any(is_own)
-                || way_back.is_some() && dropped.any(|table| is_own(table)))
-            {
+            if !(replaced.iter().any(is_own) || way_back.is_some() && dropped.any(is_own)) {
                 continue;
             }
             let Some(unchanged) =
@@ -42,8 +40,7 @@ impl Survey {
             else {
                 continue;
             };
-            let is_unchanged =
-                |name: &str| unchanged.iter().any(|one| one.eq_ignore_ascii_case(name));
+            let is_unchanged = |name: &str| unchanged.iter().any(|one| one == name);
             // No column is added beside a way back, so the reversible file has carried this one.
             let goes_back = change.column_added
                 && way_back
@@ -65,12 +62,13 @@ impl Survey {
 
 /// The columns in which every row after the file has the value that its key had `before`. `None` if
 /// the table loses its kind of key, or a column of `change`.
-fn list_unchanged(plan: &Plan, before: &Table, change: &ChangeRow) -> Option<Vec<String>> {
+fn list_unchanged(plan: &Plan, before: &Table, change: &ChangeRow) -> Option<Vec<SqlName>> {
     let result =
         plan.objects.iter().find(|one| one.lasts() && one.name.as_str() == before.name.as_str())?;
     let shape = result.shape.as_ref()?;
     let after = &shape.table;
-    let mut needed = change.reads.iter().map(|source| &source.column).chain([&change.column]);
+    let mut needed =
+        change.reads.iter().map(|source| source.column.as_str()).chain([change.column.as_str()]);
     let key_of = |table: &Table| {
         (table.key_kind, table.keys(), crate::db::keys::side_declarations(table, 'k'))
     };
@@ -94,10 +92,5 @@ fn list_unchanged(plan: &Plan, before: &Table, change: &ChangeRow) -> Option<Vec
     };
     let keeps_keys = before.key.iter().all(|key| is_unchanged(&key.name) == Some(true));
     let names = after.stored_columns().map(|column| column.name.clone());
-    Some(
-        names
-            .filter(|name| keeps_keys && is_unchanged(name) == Some(true))
-            .map(String::from)
-            .collect(),
-    )
+    Some(names.filter(|name| keeps_keys && is_unchanged(name) == Some(true)).collect())
 }

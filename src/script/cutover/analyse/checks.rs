@@ -140,7 +140,7 @@ impl Plan {
             (Cause::Row, Role::CreateIndex { name, .. }) => {
                 let changes = |role: &Role| match role {
                     Role::Rows(rows) => rows.writes.contains(&risk.object),
-                    Role::DropIndex { name: other, .. } => other.eq_ignore_ascii_case(name),
+                    Role::DropIndex { name: other, .. } => other == name,
                     _ => false,
                 };
                 return !index_may_fail(&operation.sql)

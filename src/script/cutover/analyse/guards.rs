@@ -10,6 +10,7 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Kind, Operation, Role};
+use crate::text::name::SqlName;
 
 /// The pragmas whose tables read the rows of the application's tables.
 const CHECKS: [&str; 3] =
@@ -22,11 +23,11 @@ fn pragma_tables(step: &Step) -> impl Iterator<Item = String> {
 }
 
 /// The functions that extensions have added to `equipped`, without declaring them deterministic or innocuous.
-fn list_effectful_functions(equipped: &Connection) -> Result<Vec<String>, DbError> {
+fn list_effectful_functions(equipped: &Connection) -> Result<Vec<SqlName>, DbError> {
     let what = "list functions";
     let sql =
         "SELECT DISTINCT name FROM pragma_function_list WHERE type = 's' AND NOT flags & 0x200800";
-    let list = |conn: &Connection| conn.all(what, sql, [], |row| row.get::<_, String>(0));
+    let list = |conn: &Connection| conn.all(what, sql, [], |row| row.get::<_, SqlName>(0));
     let (mut added, own) = (list(equipped)?, list(&db::open_private(":memory:").doing(what)?)?);
     added.retain(|name| !own.contains(name));
     Ok(added)
@@ -52,7 +53,7 @@ impl Plan {
             texts.iter().filter(|sql| sql.mentions(&[trigger])).find_map(|sql| {
                 let tokens = sql.tokens();
                 let mut called = tokens.all().filter_map(|at| tokens.call(at));
-                called.find_map(|name| functions.iter().find(|it| it.eq_ignore_ascii_case(&name)))
+                called.find_map(|name| functions.iter().find(|it| **it == name))
             })
         };
         for Operation { step, role, .. } in &mut self.operations {

@@ -127,7 +127,7 @@ impl Plan {
             db::absent::imitate(before, &format!("DROP INDEX IF EXISTS {ours}; {text}"))
                 .doing("rehearse an index")?;
             if let Some(index) = schema::Object::named(before, ours)? {
-                let index = Index { name: name.clone(), ..Index::read(before, table, &index)? };
+                let index = Index { name: name.to_string(), ..Index::read(before, table, &index)? };
                 self.prebuilt.push(Prebuilt { operation: at, source, index });
             }
         }

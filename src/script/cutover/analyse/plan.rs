@@ -379,7 +379,8 @@ impl Plan {
 
     /// The last operation that creates an index of this name.
     pub(crate) fn creator_of(&self, index: &str) -> Option<&Operation> {
-        let creates = |one: &&Operation| matches!(&one.role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(index));
+        let creates =
+            |one: &&Operation| matches!(&one.role, Role::CreateIndex { name, .. } if name == index);
         self.operations.iter().rfind(creates)
     }
 

@@ -30,6 +30,7 @@ use crate::proof::{Cost, File, Proof};
 use crate::runner::conflicts::needs;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::Carried;
+use crate::text::name::SqlName;
 
 /// The room for the WAL that copies need, unless they are smaller.
 const WAL_BYTES: u64 = 64 << 20;
@@ -234,7 +235,7 @@ impl Survey {
     }
 
     /// The tables whose rows the file moves into others, or rewrites.
-    pub fn replaced_tables(&self) -> Vec<&str> {
+    pub fn replaced_tables(&self) -> Vec<SqlName> {
         let plan = &self.plan;
         let is_read = |at: &ObjectId| {
             plan.operations
@@ -246,8 +247,8 @@ impl Survey {
             .keys()
             .filter(|at| plan.computed.contains(at) || plan.objects[*at].is_dropped && is_read(at));
         replaced
-            .filter_map(|at| plan.objects[at].former_name.as_deref())
-            .chain(plan.narrowed_tables())
+            .filter_map(|at| plan.objects[at].former_name.clone())
+            .chain(plan.narrowed_tables().into_iter().map(SqlName::from))
             .collect()
     }
 
@@ -263,11 +264,11 @@ impl Survey {
     }
 
     /// For each copy its name, the last step that writes it, and the tables from whose rows it derives.
-    pub fn copied(&self) -> impl Iterator<Item = (&str, usize, Vec<&str>)> {
+    pub fn copied(&self) -> impl Iterator<Item = (&SqlName, usize, Vec<&str>)> {
         let plan = &self.plan;
         plan.copies
             .iter()
-            .map(|copy| (copy.name.as_str(), plan.last_step(copy).index(), plan.roots_of(copy)))
+            .map(|copy| (&copy.name, plan.last_step(copy).index(), plan.roots_of(copy)))
     }
 
     /// The indexes that the copies take over with these options, by their names after the file.
@@ -334,7 +335,7 @@ impl Survey {
     ) -> Result<Option<String>> {
         // A file that repeats passes for the application only while its writes fire triggers.
         let mut needs = if ledger.settings.repeats { needs::of_steps(steps) } else { Vec::new() };
-        needs.extend(self.replaced_tables().iter().map(|name| (Need::Replace, (*name).to_owned())));
+        needs.extend(self.replaced_tables().into_iter().map(|name| (Need::Replace, name.into())));
         let is_harmless = |n: i64| {
             self.loop_prefixes.contains(&format!("_dotfill_{n}_"))
                 || carried.iter().any(|column| column.change == n)

@@ -41,7 +41,7 @@ pub(crate) fn filler(source: &Source, at: usize) -> String {
 pub(crate) fn first_column(source: &Source, index: &SchemaEntry) -> Option<usize> {
     let index = CreateIndex::parse(&index.sql)?;
     let name = index.first_column()?;
-    source.columns.iter().position(|column| column.name.eq_ignore_ascii_case(name))
+    source.columns.iter().position(|column| column.name == name)
 }
 
 fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {

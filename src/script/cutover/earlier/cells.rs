@@ -33,6 +33,7 @@ use crate::runner::log::emptied::Defaults;
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 
 /// The `UPDATE`s of one table, each with the columns that it sets.
 #[derive(Default)]
@@ -49,12 +50,12 @@ pub(crate) fn is_unwritten(
     conn: &Connection,
     id: &str,
     ledger: &Ledger,
-    (table, column): (&str, &str),
+    (table, column): (&SqlName, &SqlName),
 ) -> Result<bool> {
     let is_own = |pass: &&Pass| pass.shape.verb == Verb::Update && pass.shape.table == table;
     let Some(pass) = super::passes_of(ledger).iter().find(is_own) else { return Ok(false) };
     let mut names = pass.shape.guards.iter().chain(&pass.shape.columns);
-    let at = names.position(|name| name.eq_ignore_ascii_case(column));
+    let at = names.position(|name| name == column);
     let (Some(at), None) = (at, super::rollback_obstacle(conn, ledger)?) else { return Ok(false) };
 
     let (updates, table) =

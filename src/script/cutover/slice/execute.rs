@@ -20,6 +20,7 @@ use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Operation, Probe, Role, Use};
 use crate::migration::script::{Ddl, ParsedSql};
 use crate::proof::BulkWrite;
+use crate::text::name::SqlName;
 
 /// A statement's failure.
 struct Failed(RunError);
@@ -120,7 +121,7 @@ fn has_table(slices: &SliceRunner<'_>, at: usize, object: ObjectId) -> bool {
 /// any more, not reading that column has the same effect, and rewrites no row.
 fn only_hides(slices: &SliceRunner<'_>, at: usize, object: ObjectId) -> bool {
     let ddl = |operation: &Operation| slices.steps[operation.step].ddl();
-    let is_rowid = |name: &str| db::ROWID.iter().any(|one| one.eq_ignore_ascii_case(name));
+    let is_rowid = |name: &SqlName| db::ROWID.iter().any(|one| one == name);
     let drops = |operation: &Operation| matches!(ddl(operation), Some(Ddl::DropColumn { column, .. }) if !is_rowid(column));
     let mut later = slices.plan.operations[at..]
         .iter()

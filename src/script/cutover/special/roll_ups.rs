@@ -39,8 +39,8 @@ impl RollUp {
             let select = parse_insert(&steps[*at])?;
             (copy.flow.is_whole() || !select.group.is_empty()).then_some((*at, select))
         })?;
-        let (name, alias) = (select.sources[0].name.as_str(), &select.sources[0].alias);
-        let is_source = |other: &str| other.eq_ignore_ascii_case(name);
+        let (name, alias) = (&select.sources[0].name, &select.sources[0].alias);
+        let is_source = |other: &str| other == name;
         let source = plan.sources.position(|one| is_source(&one.table.name))?;
 
         let keeps_names = |step: &Step| {

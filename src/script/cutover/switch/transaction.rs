@@ -389,8 +389,7 @@ impl Prepared for Substituted<'_, '_> {
                 && let Some(built) = Object::named(conn, &ours)?
             {
                 db::statistics::delete(conn, "idx = ?1", &ours)?;
-                let index =
-                    Object { name: name.clone().into(), sql: Some(sql.to_owned()), ..built };
+                let index = Object { name: name.clone(), sql: Some(sql.to_owned()), ..built };
                 return Ok(schema::write(conn, &[index])?);
             }
         }

@@ -8,6 +8,7 @@ use crate::db::schema::Object;
 use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::{Body, Clauses, listed_columns};
+use crate::text::name::SqlName;
 use crate::text::select::{Select, parse_call};
 use crate::text::tokens::Tokens;
 
@@ -216,8 +217,7 @@ impl Noting<'_> {
                 words.map(|at| ColumnName::new(source, &tokens.name(at))).collect();
             let is_star = output.star().is_some();
             let used = if is_star { columns.clone() } else { &words & &columns };
-            let is_target =
-                |name: String| targets.get(at).is_none_or(|it| it.eq_ignore_ascii_case(&name));
+            let is_target = |name: SqlName| targets.get(at).is_none_or(|it| it == name);
             if is_star && targets.is_empty()
                 || used.len() == 1 && kept_column(&output.expression).is_some_and(is_target)
             {
@@ -240,7 +240,7 @@ impl Noting<'_> {
 }
 
 /// The column that `expression` is, at most with a default or a cast.
-fn kept_column(expression: &str) -> Option<String> {
+fn kept_column(expression: &str) -> Option<SqlName> {
     let value = match parse_call(expression) {
         Some((name, arguments)) if ["coalesce", "ifnull", "cast"].contains(&name.as_str()) => {
             arguments
@@ -248,9 +248,7 @@ fn kept_column(expression: &str) -> Option<String> {
         _ => expression,
     };
     let tokens = Tokens::new(value).ok()?;
-    tokens
-        .column_name(&(0..tokens.find(tokens.all(), ", as").unwrap_or(tokens.all().end)))
-        .map(String::from)
+    tokens.column_name(&(0..tokens.find(tokens.all(), ", as").unwrap_or(tokens.all().end)))
 }
 
 /// Whether a statement only adds rows that no write of the application can change.

@@ -10,6 +10,7 @@ use crate::db::replace::unique_keys;
 use crate::db::{self, Affinity, Table};
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::{Clauses, aggregates};
+use crate::text::name::SqlName;
 use crate::text::select::{ColumnName, Select, Source, inline_windows, normalize, unqualify};
 use crate::text::tokens::Tokens;
 
@@ -97,8 +98,8 @@ impl Catalog<'_> {
         Some(Comparison { affinity, collation })
     }
 
-    pub fn is_unique(self, table: &Table, column: &str) -> bool {
-        let is_column = |key: &Vec<String>| key.len() == 1 && key[0].eq_ignore_ascii_case(column);
+    pub fn is_unique(self, table: &Table, column: &SqlName) -> bool {
+        let is_column = |key: &Vec<String>| key.len() == 1 && key[0] == column;
         unique_keys(self.conn, table).is_ok_and(|keys| keys.iter().any(is_column))
     }
 

@@ -113,7 +113,7 @@ impl Children<'_> {
         collect_selects(self.catalog, term, 0, &mut selects);
         let is_plain = |source: &Source| {
             self.catalog.table(source).is_some_and(|table| table.name != self.root.table.name)
-                && !source.alias.eq_ignore_ascii_case(&self.root.alias)
+                && source.alias != self.root.alias
         };
         let is_known = tokens.all().filter(|at| tokens.is(*at, "select")).count() == selects.len()
             && !tokens.all().any(|at| tokens.is(at, "in") && !tokens.is(at + 1, "("))

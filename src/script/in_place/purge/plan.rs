@@ -20,6 +20,7 @@ use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::ParsedSql;
 use crate::runner::log::row_query::RowQuery;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::select::{Membership, Select, join_terms, normalize, parse_exists};
 
 /// The most statements of one purge.
@@ -307,9 +308,9 @@ impl<'p> Purge<'p> {
     /// Whether no batch writes what the statements read for another batch.
     fn keeps_batches_apart(&self, conn: &Connection, sweep: &Sweep) -> bool {
         let Ok(mut keys) = ForeignKey::all(conn) else { return false };
-        let removes = |table: &str| {
+        let removes = |table: &SqlName| {
             let mut writes = self.statements.iter().flat_map(|one| one.writes());
-            writes.any(|(name, writes)| writes.deletes && name.eq_ignore_ascii_case(table))
+            writes.any(|(name, writes)| writes.deletes && name == table)
         };
         keys.retain(|key| self.steps[0].statement.foreign_keys && removes(&key.parent));
         let links: Vec<&Link> = sweep.tied.iter().flat_map(|one| &one.links).collect();
@@ -334,7 +335,7 @@ impl<'p> Purge<'p> {
         // A row that is read must belong to only one key, and a row of the root only to its own.
         let has_one_key = |table: &str| {
             let mut own: Vec<&Link> = links.iter().copied().chain(&acting).collect();
-            own.retain(|link| link.child[0].eq_ignore_ascii_case(table));
+            own.retain(|link| link.child[0] == table);
             own.dedup();
             own.len() <= usize::from(table != sweep.selection.table.name)
         };

@@ -10,6 +10,7 @@ use crate::db::{DbError, Doing, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::statement::key::Key;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::parsed::Call;
 use crate::text::select::{
     ColumnName, Membership, Select, inline_windows, join_terms, split_terms,
@@ -22,7 +23,7 @@ const WHAT: &str = "list the keys of a batch";
 #[derive(Clone)]
 pub(super) struct Selection {
     pub table: Table,
-    pub alias: String,
+    pub alias: SqlName,
     /// The terms of the condition that `AND` joins.
     pub conditions: Vec<String>,
     /// `ORDER BY` and `LIMIT`, or nothing.
@@ -34,7 +35,7 @@ impl Selection {
         let Body::Delete(filter) = &batched.clauses.body else { return None };
         let table = batched.target.clone()?;
         Some(Self {
-            alias: batched.clauses.alias.clone().unwrap_or_else(|| table.name.to_string()),
+            alias: batched.clauses.alias.as_deref().unwrap_or(&table.name).into(),
             conditions: split_terms(filter.condition.as_deref().unwrap_or_default(), "and"),
             limit: filter.order.clone(),
             table,
@@ -46,7 +47,7 @@ impl Selection {
         let source = select.only_source(&table.name).filter(|_| !catalog.combines_rows(select))?;
         let selection = Self {
             table: catalog.table(source)?,
-            alias: source.alias.clone(),
+            alias: source.alias.as_str().into(),
             conditions: select.conditions.clone(),
             limit: select.limiting_clauses(),
         };

@@ -9,6 +9,7 @@ use super::selection::Selection;
 use crate::analyse::rehearse::Step;
 use crate::db::Sql;
 use crate::db::quote::ident;
+use crate::text::name::SqlName;
 use crate::text::select::{ColumnName, Membership, Select, join_terms};
 use crate::text::tokens::Tokens;
 
@@ -46,15 +47,17 @@ pub(super) fn find(catalog: Catalog<'_>, selection: &Selection) -> Option<Groups
     }
     names.extend(listed_columns(&condition, &table.name));
     // The rows that refer to a unique column are children.
-    let columns = table.columns.iter().map(|column| &column.name).filter(|column| {
-        names.iter().any(|name| name == *column) && !catalog.is_unique(table, column)
-    });
+    let columns = table
+        .columns
+        .iter()
+        .map(|column| &column.name)
+        .filter(|column| names.contains(column) && !catalog.is_unique(table, column));
     let terms: Vec<String> = columns.map(|column| ident(column)).collect();
     (!terms.is_empty()).then_some(Groups { terms, divisible_at: None })
 }
 
 /// The columns that `condition` looks for with `IN`, outside of its subqueries, in a query that does not read `table`.
-fn listed_columns(condition: &str, table: &str) -> Vec<String> {
+fn listed_columns(condition: &str, table: &str) -> Vec<SqlName> {
     let Ok(tokens) = Tokens::new(condition) else { return Vec::new() };
     let is_in_subquery =
         |at: usize| (0..at).any(|open| tokens.is_subquery(open) && tokens.close(open) > at);

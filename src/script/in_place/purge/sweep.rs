@@ -295,7 +295,7 @@ impl<'s> Sweeper<'s> {
             effects.triggers.extend(statement.effects.triggers.clone());
             let collides =
                 statement.may_replace() || self.finds_collisions && statement.verb == Verb::Insert;
-            colliding.extend(collides.then_some(statement.clauses.table.as_str()));
+            colliding.extend(collides.then_some(&statement.clauses.table));
         }
         let fires = !effects.direct.is_empty()
             || has_foreign_triggers(runner, &sweep.selection.table.name)?;

@@ -14,6 +14,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::Body;
+use crate::text::name::SqlName;
 use crate::text::select::{
     ColumnName, Membership, Select, Source, join_terms, normalize, parse_exists,
 };
@@ -43,16 +44,14 @@ pub(super) struct Tied {
 /// The equality by which the rows of a table belong to those of another. Each side is a table and a column, in lower case.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Link {
-    pub child: [String; 2],
-    pub parent: [String; 2],
+    pub child: [SqlName; 2],
+    pub parent: [SqlName; 2],
 }
 
 impl Link {
     fn new(child: [&str; 2], parent: [&str; 2]) -> Self {
-        Self {
-            child: child.map(str::to_ascii_lowercase),
-            parent: parent.map(str::to_ascii_lowercase),
-        }
+        let lower = |name: &str| SqlName::from(name.to_ascii_lowercase());
+        Self { child: child.map(lower), parent: parent.map(lower) }
     }
 
     pub fn of_key(key: &ForeignKey) -> Self {
@@ -285,7 +284,7 @@ impl Tie<'_> {
     }
 
     /// The only column of its row that a condition reads, and the normal form of the condition without that name.
-    fn only_column(&self, selection: &Selection) -> Option<(String, Vec<String>)> {
+    fn only_column(&self, selection: &Selection) -> Option<(SqlName, Vec<String>)> {
         let sql = ParsedSql::new(join_terms(&selection.conditions));
         let tokens = sql.tokens();
         let (mut columns, mut edits, mut subquery_end) = (Vec::new(), Vec::new(), 0);
@@ -305,7 +304,7 @@ impl Tie<'_> {
         }
         columns.dedup();
         let ([column], condition) =
-            (<[String; 1]>::try_from(columns).ok()?, tokens.replaced(edits));
+            (<[SqlName; 1]>::try_from(columns).ok()?, tokens.replaced(edits));
         let query = format!("SELECT 1 FROM (SELECT 1 AS _dotfill_value) WHERE {condition}");
         self.catalog.is_uncorrelated(&query).then(|| (column, normalize(&condition, "")))
     }

@@ -20,6 +20,7 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
 use crate::statement::key::Key;
+use crate::text::name::SqlName;
 
 pub(super) const LOOKED_UP: &str =
     "stale: the application wrote it, and the statement may have looked it up before";
@@ -184,9 +185,7 @@ impl Case<'_> {
         let Batched { own_reads, other_reads, .. } = self.batched;
         let is_read = |reference: &&ForeignKey| {
             let [(column, id)] = &reference.columns[..] else { return false };
-            let has = |read: &BTreeSet<String>, name: &str| {
-                read.iter().any(|one| one.eq_ignore_ascii_case(name))
-            };
+            let has = |read: &BTreeSet<String>, name: &SqlName| read.iter().any(|one| one == name);
             self.batched.driver().is_some_and(|it| it.name == reference.child)
                 && reference.parent == table.name
                 && id == table.key[0].name

@@ -34,13 +34,13 @@ use self::orphans::KeyCheck;
 use self::round_trip::RoundTrip;
 use self::search::IndexCheck;
 use self::trial::{Extent, Trial};
+use super::Rollback;
 use super::down::Down;
 use super::flow::Rows;
 use super::follow::Stop;
 use super::log::Log;
 use super::prepare::{interruptible, runner};
 use super::related::RelatedRows;
-use super::{Rollback, is_same};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::text;
 use crate::db::{self, DbError, Sql, Table};
@@ -197,7 +197,7 @@ fn keeps_columns(
     table: &str,
     columns: &[String],
 ) -> Result<bool, DbError> {
-    let Some(number) = down.old.iter().position(|old| is_same(&old.table.name, table)) else {
+    let Some(number) = down.old.iter().position(|old| old.table.name == table) else {
         return Ok(true);
     };
     let pairing = &down.old[number];
@@ -217,11 +217,10 @@ fn keeps_columns(
     let is_lost =
         |at: usize| lost.as_ref().is_some_and(|lost| lost.column(&format!("a{at}")).is_some());
     let keys = ForeignKey::all(&down.former_schema)?;
-    let mut references =
-        keys.iter().filter(|key| is_same(&key.child, table)).flat_map(|key| &key.columns);
-    if references.any(|(own, _)| {
-        pairing.columns.iter().position(|name| is_same(name, own)).is_some_and(is_lost)
-    }) {
+    let mut references = keys.iter().filter(|key| key.child == table).flat_map(|key| &key.columns);
+    if references
+        .any(|(own, _)| pairing.columns.iter().position(|name| name == own).is_some_and(is_lost))
+    {
         return Ok(false);
     }
 

@@ -258,7 +258,7 @@ fn locate<'d>(
     table: &str,
     columns: &[String],
 ) -> Option<(&'d Pairing<'d>, Vec<usize>)> {
-    let pairing = down.old.iter().find(|old| is_same(&old.table.name, table))?;
+    let pairing = down.old.iter().find(|old| old.table.name == table)?;
     let position = |name: &String| pairing.columns.iter().position(|own| is_same(own, name));
     Some((pairing, columns.iter().map(position).collect::<Option<_>>()?))
 }

@@ -8,8 +8,9 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, KeyKind, Table};
 use crate::job::thresholds::thresholds;
-use crate::reversible::is_same;
+
 use crate::reversible::log::{DELETE, INSERT, Log, Side};
+use crate::text::name::SqlName;
 
 /// The temporary table that has the written rows of `table` before and after each write, under the
 /// names of their columns. `None` if it has no write to check.
@@ -118,7 +119,7 @@ fn load_related(trial: &Trial<'_>) -> Result<(), DbError> {
 }
 
 fn load_parents(trial: &Trial<'_>) -> Result<(), DbError> {
-    let is_loaded = |table: &str| trial.loaded.iter().any(|name| is_same(name, table));
+    let is_loaded = |table: &SqlName| trial.loaded.iter().any(|name| name == table);
     // A child is usually younger than its parent, so this order also finds the parents of parents.
     for key in ForeignKey::all(&trial.scratch.conn)?.iter().rev() {
         if is_loaded(&key.child) && is_loaded(&key.parent) {

@@ -16,7 +16,7 @@ use crate::db::{self, DbError, Doing};
 use crate::migration::script::ParsedSql;
 use crate::reversible::down::{Down, Pairing};
 use crate::reversible::follow::{Stop, key_text};
-use crate::reversible::is_same;
+
 use crate::reversible::log::DELETE;
 use crate::reversible::schema::is_virtual;
 
@@ -43,7 +43,7 @@ impl IndexCheck {
                     continue;
                 };
                 if !keeps_columns(live, down, &pairing.table.name, &columns)? {
-                    let (index, inner) = (index.name.clone(), inner.clone());
+                    let (index, inner) = (index.name.to_string(), inner.clone());
                     found.push(Self { index, table, columns, inner });
                 }
             }
@@ -163,9 +163,9 @@ fn indexed_columns(
     let feeds = |object: &Definition| {
         let sql = ParsedSql::new(object.sql.as_str());
         let is_feed = match object.kind.as_str() {
-            "trigger" => is_same(&object.table, &table.name) && sql.mentions(&[&index.name]),
-            "view" => is_same(&object.name, content) && sql.mentions(&[&table.name]),
-            _ => object == index && is_same(content, &table.name),
+            "trigger" => object.table == table.name && sql.mentions(&[&index.name]),
+            "view" => object.name == content && sql.mentions(&[&table.name]),
+            _ => object == index && content == table.name,
         };
         is_feed.then_some(sql)
     };

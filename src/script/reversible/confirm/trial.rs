@@ -128,7 +128,7 @@ impl<'t> Trial<'t> {
             None => step.sql.mentions(&names),
         });
 
-        let is_changed = |table: &String| {
+        let is_changed = |table: &str| {
             self.subject.rollback.rebuilt.values().flatten().any(|heir| heir == table)
                 || steps().any(|step| step.changes(table))
         };
@@ -137,7 +137,10 @@ impl<'t> Trial<'t> {
         });
         drop_all(conn, &objects)?;
 
-        let left = definitions(conn)?.into_iter().filter(is_ordinary_table).map(|one| one.name);
+        let left = definitions(conn)?
+            .into_iter()
+            .filter(is_ordinary_table)
+            .map(|one| String::from(one.name));
         self.loaded = left.filter(|name| used.contains(name) || is_changed(name)).collect();
         self.extent = Extent::Recent;
         Ok(())
@@ -225,7 +228,7 @@ impl<'t> Trial<'t> {
         assert!(self.extent != Extent::WrittenRows, "only whole tables can be searched");
         let mut own = self.loaded.iter().chain(self.subject.rollback.rebuilt.keys());
         let is_renamed = self.down.old.iter().any(|pairing| {
-            is_same(&pairing.table.name, table)
+            pairing.table.name == table
                 && self.down.kept.before.iter().any(|object| object.is("table", table))
         });
         let is_own = is_renamed || own.any(|name| is_same(name, table));
@@ -280,7 +283,7 @@ impl<'t> Trial<'t> {
                         .any(|heir| *heir == table.name)
                     || texts.iter().any(|sql| sql.mentions(&[&table.name])))
         });
-        Ok(tables.map(|table| table.name.clone()).collect())
+        Ok(tables.map(|table| table.name.to_string()).collect())
     }
 
     /// Copies the rows of `table` that `rows` selects after `FROM`, unless it has them already.

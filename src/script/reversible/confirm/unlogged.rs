@@ -13,7 +13,7 @@ use super::Subject;
 use crate::db::quote::{ident, list, shown};
 use crate::job::error::{Result, RunError};
 use crate::reversible::log::{Log, Side};
-use crate::reversible::{blocked, is_same, sums};
+use crate::reversible::{blocked, sums};
 use crate::runner::Runner;
 use crate::runner::unlogged::{self, CellWatch, Changed, LoggedTable};
 
@@ -38,7 +38,7 @@ impl<'w> Watch<'w> {
             let mut former =
                 down.old.iter().filter(|pairing| pairing.carrier == down.logged(&log.table.name));
             former.any(|pairing| {
-                rollback.patched.iter().any(|patch| is_same(&patch.table, &pairing.table.name))
+                rollback.patched.iter().any(|patch| patch.table == pairing.table.name)
             })
         };
         let mut tables = Vec::new();

@@ -97,7 +97,7 @@ impl Candidate<'_> {
         let (Down { steps, silenced, kept, new, .. }, name) = (self.down, &self.new.table.name);
         self.pair.pairing.carrier.is_some_and(|at| new[at].read.is_none())
             && !steps.iter().any(|step| step.changes(name))
-            && silenced.iter().all(|one| !is_same(&one.table, name) || kept.after.contains(one))
+            && silenced.iter().all(|one| one.table != name || kept.after.contains(one))
     }
 
     /// Whether a row has the same position in both tables, and the former rows have the layout of their table.
@@ -142,7 +142,7 @@ impl Candidate<'_> {
     fn is_unchanged(&self, sql: &str, loss: &Loss) -> bool {
         let Ok(tokens) = Tokens::new(sql) else { return false };
         tokens.all().map(|at| tokens.name(at)).all(|name| {
-            let at = self.pair.pairing.columns.iter().position(|one| is_same(one, &name));
+            let at = self.pair.pairing.columns.iter().position(|one| one == name);
             self.old.comparison(&name) == self.new.comparison(&name)
                 && at.is_none_or(|at| {
                     !loss.columns.contains(&at)

@@ -39,9 +39,9 @@ impl Statements {
         let numbered = names.iter().zip(table.scan.terms.len() + 1..);
         let sets = list(numbered.map(|(name, number)| format!("{name} = ?{number}")));
         let is_at = table.scan.is_at();
-        let mut added: Vec<String> =
-            table.stored_columns().map(|one| one.name.to_string()).collect();
-        added.retain(|name| !shape.guards.iter().any(|guard| guard.eq_ignore_ascii_case(name)));
+        let added =
+            table.stored_columns().filter(|one| !shape.guards.iter().any(|it| it == one.name));
+        let added: Vec<String> = added.map(|one| one.name.to_string()).collect();
         let referring = foreign_keys.iter().filter(|key| key.parent == table.name);
         Self {
             shape: shape.clone(),

@@ -65,29 +65,31 @@ pub(crate) enum Role {
 
 /// The tables that must be tracked from the first of `steps` on, by the names that they have at that point.
 pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
-    let (mut wanted, mut dropped): (Vec<(String, Role)>, Vec<String>) = (Vec::new(), Vec::new());
+    let (mut wanted, mut dropped): (Vec<(String, Role)>, Vec<SqlName>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {
             // A rebuild (statements that copy a table into a new one, which replaces it) records the application's
             // writes itself, and the new table ends up with the original name.
             let looked_up =
                 step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
-            let is_dropped =
-                |name: &&String| dropped.iter().any(|table| table.eq_ignore_ascii_case(name));
+            let is_dropped = |name: &&String| dropped.iter().any(|table| table == *name);
             wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), Role::Written)));
-            dropped.push(part.table.to_string());
+            dropped.push(part.table.clone());
             continue;
         }
         match step.ddl() {
             Some(Ddl::RenameTable { from, to }) => {
-                let names = wanted.iter_mut().map(|(name, _)| name).chain(&mut dropped);
+                let names = wanted.iter_mut().map(|(name, _)| name);
                 names.filter(|name| **name == to).for_each(|name| *name = from.to_string());
+                dropped
+                    .iter_mut()
+                    .filter(|name| **name == to)
+                    .for_each(|name| name.clone_from(from));
             }
-            Some(Ddl::DropColumn { table, .. }) => dropped.push(table.to_string()),
-            _ => dropped.extend(step.dropped_table().map(ToString::to_string)),
+            Some(Ddl::DropColumn { table, .. }) => dropped.push(table.clone()),
+            _ => dropped.extend(step.dropped_table().cloned()),
         }
-        let is_dropped =
-            |name: &&String| dropped.iter().any(|table| table.eq_ignore_ascii_case(name));
+        let is_dropped = |name: &&String| dropped.iter().any(|table| table == *name);
         if let crate::analyse::rehearse::How::Plain { reads, .. } = &step.how {
             wanted
                 .extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), Role::Written)));
@@ -219,7 +221,7 @@ impl Ledger {
         self.anchor_keyless(conn, steps.clone().flat_map(Step::written_tables))?;
         self.move_anchors(conn, |table| {
             let writes = steps.clone().flat_map(Step::writes);
-            let own = writes.filter(|(name, _)| name.eq_ignore_ascii_case(table));
+            let own = writes.filter(|(name, _)| *name == table);
             own.flat_map(|(_, writes)| &writes.updates).collect()
         })
     }

@@ -29,6 +29,7 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::AddedColumn;
+use crate::text::name::SqlName;
 
 /// What happened to one row.
 #[derive(Clone, Debug)]
@@ -130,7 +131,7 @@ impl Capture {
     pub fn install(
         conn: &Connection,
         writes: &Writes,
-        colliding: &[&str],
+        colliding: &[&SqlName],
     ) -> Result<Self, DbError> {
         uninstall(conn)?;
         register_once(conn, "SELECT _dotfill_capture()", register)?;
@@ -170,7 +171,7 @@ impl Capture {
                 let guards = guards(&table, &set);
                 add(event, capture.call(&table, Verb::Update, (set, guards), ["NEW.", "OLD."]));
             }
-            if colliding.iter().any(|colliding| colliding.eq_ignore_ascii_case(name)) {
+            if colliding.iter().any(|colliding| *colliding == name) {
                 capture.colliding.push(name.clone());
                 let call = capture.call(&table, Verb::Delete, (stored, Vec::new()), ["", ""]);
                 let found = Collisions::all(conn, &table)?.aliased_triggers(&table, "", &call);

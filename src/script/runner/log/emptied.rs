@@ -163,9 +163,8 @@ impl Block {
             let sets = trigger.writes_to(&table.name).flat_map(ParsedSql::assignments);
             excluded.extend(sets.flat_map(|set| set.columns));
         }
-        let names = table.stored_columns().map(|column| column.name.to_string());
-        Ok(names
-            .filter(|name| !excluded.iter().any(|other| other.eq_ignore_ascii_case(name)))
-            .collect())
+        let names = table.stored_columns().map(|column| &column.name);
+        let others = names.filter(|name| !excluded.iter().any(|other| other == *name));
+        Ok(others.map(ToString::to_string).collect())
     }
 }

@@ -12,6 +12,7 @@ use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::script::{Action, Statement, sealed};
 use crate::runner::conflicts::write_log::label;
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 pub(crate) struct LaterFile {
     pub id: String,
@@ -22,13 +23,11 @@ pub(crate) struct LaterFile {
 
 /// The columns that later files have updated, each after its table. A change there is no sign of a new row.
 #[derive(Debug, Default)]
-pub(crate) struct LaterUpdates(Vec<(String, String)>);
+pub(crate) struct LaterUpdates(Vec<(SqlName, SqlName)>);
 
 impl LaterUpdates {
     pub fn has(&self, table: &str, column: &str) -> bool {
-        self.0
-            .iter()
-            .any(|one| one.0.eq_ignore_ascii_case(table) && one.1.eq_ignore_ascii_case(column))
+        self.0.iter().any(|one| one.0 == table && one.1 == column)
     }
 }
 
@@ -59,7 +58,7 @@ impl<'l> ConcurrentUpdates<'l> {
             let _ = self.columns.set(self.read(conn)?);
         }
         let all = self.columns.get().into_iter().flat_map(|updates| &updates.0);
-        let own = all.filter(|(name, _)| name.eq_ignore_ascii_case(table));
+        let own = all.filter(|(name, _)| name == table);
         Ok(labels.is_subset(&own.map(|(_, column)| label(column)).collect()))
     }
 
@@ -69,7 +68,7 @@ impl<'l> ConcurrentUpdates<'l> {
             if held_by(conn, &migration)?.is_some()
                 || self.ledger.began_before_writes_of(conn, &migration)?
             {
-                updates.0.push((table, column));
+                updates.0.push((table.into(), column.into()));
             }
         }
         Ok(updates)
@@ -135,7 +134,7 @@ impl Ledger {
         let mut columns = Vec::new();
         for Statement { text, .. } in writes {
             let set = text.assignments().into_iter().flat_map(|set| set.columns);
-            columns.extend(set.map(|column| (text.clauses().table.to_string(), column)));
+            columns.extend(set.map(|column| (text.clauses().table.clone(), column.into())));
         }
         columns.sort_unstable();
         columns.dedup();

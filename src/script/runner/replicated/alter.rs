@@ -59,7 +59,7 @@ impl<'s> Unit<'s> {
     }
 
     /// As [`Self::first`], once earlier statements have made the tables `fresh` replicated.
-    pub fn first_after(conn: &Connection, steps: &'s [Step], fresh: &[String]) -> Self {
+    pub fn first_after(conn: &Connection, steps: &'s [Step], fresh: &[SqlName]) -> Self {
         let mut replicated = ReplicatedTables::default();
         let last = steps.iter().position(|step| {
             replicated.follow(&step.statement);
@@ -75,7 +75,7 @@ impl<'s> Unit<'s> {
         tables.dedup();
 
         let has_known_triggers = |name: &String| {
-            let is_fresh = fresh.iter().any(|other| other.eq_ignore_ascii_case(name));
+            let is_fresh = fresh.iter().any(|other| other == name);
             Table::read(conn, name)
                 .is_ok_and(|table| is_fresh || check_triggers(conn, &table).is_ok())
         };

@@ -64,12 +64,8 @@ fn list_former(conn: &Connection) -> Result<Vec<FormerList>, DbError> {
         }
         for Dependency { table, column } in change.reads {
             if spelled_column(conn, &table, &column)?.is_some() {
-                let is_child_table = !table.eq_ignore_ascii_case(&change.table);
-                lists.push(FormerList {
-                    table: table.into(),
-                    column: column.into(),
-                    is_child_table,
-                });
+                let is_child_table = table != change.table;
+                lists.push(FormerList { table, column, is_child_table });
             }
         }
     }

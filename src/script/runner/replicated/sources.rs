@@ -33,13 +33,13 @@ use crate::warning::Concern;
 /// A name that a file takes away.
 #[derive(Clone, Copy)]
 struct Removal<'r> {
-    table: &'r str,
+    table: &'r SqlName,
     /// `None` if the table itself is dropped, renamed or rebuilt.
-    column: Option<&'r str>,
+    column: Option<&'r SqlName>,
     /// Whether a column is dropped by `ALTER TABLE`, which fails while a trigger names it.
     drops_column: bool,
     /// The new name of a column that is only renamed.
-    renamed_to: Option<&'r str>,
+    renamed_to: Option<&'r SqlName>,
 }
 
 impl<'r> Removal<'r> {
@@ -50,7 +50,7 @@ impl<'r> Removal<'r> {
         };
         Some(Self {
             table: ddl.removes_from()?,
-            column: column.map(SqlName::as_str),
+            column,
             drops_column: matches!(ddl, Ddl::DropColumn { .. }),
             renamed_to: if let Ddl::RenameColumn { to, .. } = ddl { Some(to) } else { None },
         })
@@ -62,7 +62,7 @@ impl<'r> Removal<'r> {
         let Some(source) = change.reads.iter_mut().find(|one| one.is(self.table, from)) else {
             return false;
         };
-        to.clone_into(&mut source.column);
+        source.column.clone_from(to);
         true
     }
 }
@@ -73,7 +73,7 @@ fn emptied_source<'c>(
     conn: &Connection,
     statement: &Statement,
     change: &'c ChangeRow,
-) -> Result<Option<&'c str>, DbError> {
+) -> Result<Option<&'c SqlName>, DbError> {
     if statement.action != Action::Rows {
         return Ok(None);
     }
@@ -92,7 +92,7 @@ fn emptied_source<'c>(
     };
     let mut emptied = sets.iter().filter(empties).flat_map(|set| &set.columns);
     let source = emptied.find_map(|name| change.reads.iter().find(|one| one.is(&table.name, name)));
-    Ok(source.map(|source| source.column.as_str()))
+    Ok(source.map(|source| &source.column))
 }
 
 /// Whether the `UPDATE`s of `migration` are judged. Once it has begun, the sources that it has
@@ -111,7 +111,7 @@ fn check_empties_no_source(
     for statement in statements(migration) {
         for change in changes {
             let Some(source) = emptied_source(conn, statement, change)? else { continue };
-            let (table, column) = (change.table.as_str(), Some(source));
+            let (table, column) = (&change.table.as_str().into(), Some(source));
             let removal = Removal { table, column, drops_column: false, renamed_to: None };
             if let Some(why) =
                 why_kept(conn, std::slice::from_ref(change), removal, false, surveys)?
@@ -171,7 +171,12 @@ fn check_rewrites_no_source(
             let replaces = rows.inserts
                 && (step.sql.has_phrase("replace into") || steps.iter().any(is_emptied));
             let sources = changes.iter().flat_map(|change| &change.reads).filter(|_| replaces);
-            for column in rows.updates.iter().chain(sources.map(|source| &source.column)) {
+            for column in rows
+                .updates
+                .iter()
+                .map(String::as_str)
+                .chain(sources.map(|source| source.column.as_str()))
+            {
                 if let Some(why) =
                     why_followed(conn, changes, migration.id.as_str(), (table, column))?
                 {
@@ -200,9 +205,9 @@ pub(crate) fn list_surveyed(
     });
     for change in ChangeRow::all_columns(conn)? {
         let concerns = |Removal { table, column, drops_column, .. }: Removal<'_>| {
-            change.table.eq_ignore_ascii_case(table)
+            change.table == table
                 && column.is_none_or(|name| {
-                    name.eq_ignore_ascii_case(&change.column)
+                    name == change.column
                         || drops_column && change.reads.iter().any(|one| one.is(table, name))
                 })
         };
@@ -268,10 +273,13 @@ pub(crate) fn check(
     let blamed = steps.iter().find(|step| step.is_locked_only()).or(steps.last());
     let Some(blamed) = blamed else { return Ok(()) };
     for (before, after) in stored.iter().zip(&changes) {
-        let table = before.table.as_str();
-        let sources =
-            before.reads.iter().zip(&after.reads).map(|(old, new)| (&old.column, &new.column));
-        for (old, new) in sources.chain([(&before.column, &after.column)]) {
+        let (table, target) = (&SqlName::from(before.table.as_str()), after.column.as_str().into());
+        let sources = before
+            .reads
+            .iter()
+            .zip(&after.reads)
+            .map(|(old, new)| (old.column.as_str(), &new.column));
+        for (old, new) in sources.chain([(before.column.as_str(), &target)]) {
             if has_column(conn, table, old)? && !has_column(result, table, new)? {
                 let removal =
                     Removal { table, column: Some(new), drops_column: false, renamed_to: None };
@@ -330,8 +338,8 @@ fn why_kept(
     for change in changes {
         let is_source =
             column.is_some_and(|name| change.reads.iter().any(|one| one.is(table, name)));
-        let is_target = column.is_none_or(|name| name.eq_ignore_ascii_case(&change.column));
-        if !change.table.eq_ignore_ascii_case(table) || !is_source && !is_target {
+        let is_target = column.is_none_or(|name| name == change.column);
+        if change.table != table || !is_source && !is_target {
             continue;
         }
         // The application may have removed the target or the table.
@@ -457,7 +465,7 @@ pub(crate) fn release_target(conn: &Connection, ddl: &Ddl) -> Result<(), DbError
         if change.phase != Phase::Closed {
             continue;
         }
-        if change.table.eq_ignore_ascii_case(table) && change.column.eq_ignore_ascii_case(column) {
+        if change.table == table && change.column == column {
             drop_rule(conn, change.n)?;
         } else if removal.rename_source(&mut change) {
             change.save_reads(conn)?;

@@ -20,6 +20,7 @@ use crate::db::quote::ident;
 use crate::db::schema::{Object, Objects};
 use crate::db::{DbError, Doing, Sql, Table};
 use crate::job::btree::schema;
+use crate::text::name::SqlName;
 
 const WHAT: &str = "keep the rowids of a table without a key";
 /// A small table that exists as long as any ledger.
@@ -101,7 +102,7 @@ impl Ledger {
     pub fn move_anchors<'u>(
         &self,
         conn: &Connection,
-        updated: impl Fn(&str) -> Vec<&'u String>,
+        updated: impl Fn(&SqlName) -> Vec<&'u String>,
     ) -> Result<(), DbError> {
         self.anchors(conn).all()?.into_iter().try_for_each(|anchor| {
             let updated = &updated(&anchor.table);
@@ -156,7 +157,7 @@ fn move_anchor(conn: &Connection, anchor: Object, avoided: Avoided<'_>) -> Resul
     if sql == anchor.sql { Ok(()) } else { schema::write(conn, &[Object { sql, ..anchor }]) }
 }
 
-fn read_column(conn: &Connection, anchor: &Object) -> Result<Option<String>, DbError> {
+fn read_column(conn: &Connection, anchor: &Object) -> Result<Option<SqlName>, DbError> {
     let sql = "SELECT name FROM pragma_index_info(?1, 'main') WHERE name NOT NULL";
     conn.first(WHAT, sql, [&anchor.name], |row| row.get(0))
 }

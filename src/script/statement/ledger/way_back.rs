@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::db::application::Definition;
+use crate::text::name::SqlName;
 
 pub(crate) const VERSION: u32 = 2;
 
@@ -49,7 +50,7 @@ pub(crate) struct Kept {
     /// The tables before the file that it has used, and their neighbours by foreign keys.
     pub tables: Vec<OldTable>,
     /// The tables after the file whose writes are recorded.
-    pub logged: Vec<String>,
+    pub logged: Vec<SqlName>,
     /// The columns from which the file has computed rows, by table, in lower case.
     pub read: BTreeMap<String, BTreeSet<String>>,
     /// Whether the file is known to have no `ADD COLUMN`.
@@ -85,7 +86,7 @@ pub(crate) struct ColumnSums {
 /// A table before the file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OldTable {
-    pub name: String,
+    pub name: SqlName,
     /// The table of ours that has its former rows; `None` if the file has left them in its successor.
     pub rows: Option<String>,
     /// What `ALTER TABLE` has made of it; `None` if the file has dropped it.
@@ -97,7 +98,7 @@ pub(crate) struct OldTable {
 /// The names that a table and its columns have after some statements.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Successor {
-    pub table: String,
+    pub table: SqlName,
     /// The earlier and the later name of each column that is not dropped.
     pub columns: BTreeMap<String, String>,
 }

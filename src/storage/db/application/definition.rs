@@ -1,6 +1,7 @@
 //! The application's tables, indexes, views and triggers, as the text that the schema stores.
 
 use std::collections::HashSet;
+use std::hash::{Hash, Hasher};
 use std::sync::OnceLock;
 
 use rusqlite::Connection;
@@ -9,22 +10,40 @@ use crate::db::effects::is_application_trigger;
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, items, spelling};
 use crate::db::{Affinity, DbError, Sql};
+use crate::text::name::SqlName;
 
 /// Words that end the type of a column, or begin a constraint of the table.
 const CONSTRAINTS: &str =
     "constraint primary not null unique check default collate references generated as foreign";
 
 /// One row of `sqlite_schema`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Definition {
     /// `table`, `index`, `view` or `trigger`.
     pub kind: String,
-    pub name: String,
-    pub table: String,
+    pub name: SqlName,
+    pub table: SqlName,
     pub sql: String,
 }
 
+/// Two definitions are equal only if they spell their names alike.
+impl PartialEq for Definition {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_spelled() == other.as_spelled()
+    }
+}
+
+impl Hash for Definition {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.as_spelled().hash(state);
+    }
+}
+
 impl Definition {
+    fn as_spelled(&self) -> (&str, &str, &str, &str) {
+        (&self.kind, &self.name, &self.table, &self.sql)
+    }
+
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL";
         let mut all = conn.all("read the schema", sql, [], |row| {
@@ -44,7 +63,7 @@ impl Definition {
     }
 
     pub fn is(&self, kind: &str, name: &str) -> bool {
-        self.kind == kind && self.name.eq_ignore_ascii_case(name)
+        self.kind == kind && self.name == name
     }
 
     /// `index "by_price"`.

@@ -64,9 +64,7 @@ pub fn differing(
     };
     let (create, application) = (tokens(&table.sql), values.versions.oldest);
     let table = Table { values, name: &table.name, columns: Column::all(&create), application };
-    let indexes = schema
-        .iter()
-        .filter(|one| one.kind == "index" && one.table.eq_ignore_ascii_case(table.name));
+    let indexes = schema.iter().filter(|one| one.kind == "index" && one.table == table.name);
     let mut found = Vec::new();
     for index in indexes {
         let create = tokens(&index.sql);

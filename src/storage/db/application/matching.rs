@@ -152,7 +152,7 @@ fn list_watched(schema: &[Definition]) -> Vec<Watched> {
         if table.is_some() || may_match(index) {
             let patterns = list_matched_patterns(table.map_or("", |one| &one.sql), &index.sql);
             watched.extend(patterns.into_iter().map(|(function, pattern)| Watched {
-                index: index.name.clone(),
+                index: index.name.to_string(),
                 function,
                 pattern,
             }));

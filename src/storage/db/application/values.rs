@@ -19,6 +19,7 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::sql_tokens::{Token, as_token, items, spelling, tokens};
 use crate::db::{Affinity, DbError, Sql, Table};
+use crate::text::name::SqlName;
 
 const WHAT: &str = "look for values that the application's SQLite treats differently";
 
@@ -331,9 +332,9 @@ impl<'v> Values<'v> {
     }
 
     /// The stored column of `table` that `token` names.
-    fn find_column(&self, table: &str, token: &str) -> Result<Option<String>, DbError> {
+    fn find_column(&self, table: &str, token: &str) -> Result<Option<SqlName>, DbError> {
         let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2";
-        let columns: Vec<String> = self.live.all(WHAT, sql, [table], |row| row.get(0))?;
+        let columns: Vec<SqlName> = self.live.all(WHAT, sql, [table], |row| row.get(0))?;
         Ok(columns.into_iter().find(|column| as_token(column) == token))
     }
 

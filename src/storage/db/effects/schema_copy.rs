@@ -167,13 +167,13 @@ impl SchemaCopy {
     }
 
     /// The writable columns of `table`. The list is empty for a view that does not compile.
-    fn columns(&self, table: &str) -> Vec<String> {
+    fn columns(&self, table: &str) -> Vec<SqlName> {
         let sql = "SELECT name FROM pragma_table_info(?1)";
         self.conn.all(WHAT, sql, [table], |row| row.get(0)).unwrap_or_default()
     }
 
     /// Explains how a NATURAL JOIN in `object` would begin to compare one of the `added` columns.
-    fn joins_naturally(&self, object: &SchemaRow, added: &[String]) -> Option<String> {
+    fn joins_naturally(&self, object: &SchemaRow, added: &[SqlName]) -> Option<String> {
         if !object.mentions(&self.table)
             || !tokens(&object.sql).iter().any(|(token, _)| token == "natural")
         {
@@ -185,8 +185,7 @@ impl SchemaCopy {
             .iter()
             .filter(|name| object.mentions(name))
             .flat_map(|table| self.columns(table));
-        let shared =
-            theirs.find(|name| added.iter().any(|column| column.eq_ignore_ascii_case(name)))?;
+        let shared = theirs.find(|name| added.contains(name))?;
         Some(format!("its NATURAL JOIN would also compare {shared}"))
     }
 }

@@ -90,8 +90,7 @@ pub(crate) fn check_removes(removes: &Table) -> Option<String> {
 /// All columns of `table` must be its primary key, with these names, in this order.
 fn check_columns(table: &Table, want: &[&str]) -> Option<String> {
     let key: Vec<&str> = table.key.iter().map(|key| key.name.as_str()).collect();
-    let same = key.len() == want.len()
-        && key.iter().zip(want).all(|(a, b)| a.eq_ignore_ascii_case(b))
+    let same = table.key.iter().map(|key| &key.name).eq(want)
         && table.columns.len() == want.len()
         && table.columns.iter().all(|column| column.key_position > 0);
     if !same {

@@ -24,6 +24,7 @@ use crate::db::quote::list;
 use crate::db::{Datum, DbError, Position, Sql, Table, cells, from_json};
 use crate::job::error::{Result, RunError};
 use crate::text::input;
+use crate::text::name::SqlName;
 
 /// Rows that are read in one snapshot.
 const CHUNK_ROWS: usize = 4096;
@@ -39,7 +40,7 @@ pub(crate) struct Only<'o> {
 /// One line of it.
 struct Named {
     table: String,
-    column: Option<String>,
+    column: Option<SqlName>,
     key: Vec<Datum>,
 }
 
@@ -49,7 +50,7 @@ impl<'o> Only<'o> {
     pub fn open(path: &'o Path, migration: &'o str, sources: &[ExportedChange]) -> Result<Self> {
         let only = Self { path, migration };
         only.each(|line, Named { table, column, key }| {
-            let named = |source: &&ExportedChange| source.is_named(&table, column.as_deref());
+            let named = |source: &&ExportedChange| source.is_named(&table, column.as_ref());
             let problem = match sources.iter().find(named) {
                 None => {
                     let column = column.map_or(String::new(), |c| format!("column {c:?} of "));
@@ -112,7 +113,7 @@ impl<'o> Only<'o> {
                 chain.keys(source.position, source, &keys, &at)
             };
             self.each(|_, named| {
-                if !source.is_named(&named.table, named.column.as_deref()) {
+                if !source.is_named(&named.table, named.column.as_ref()) {
                     return Ok(());
                 }
                 let key = stored(&conn, source.subject.table(), &named.key)?.unwrap_or(named.key);
@@ -141,17 +142,17 @@ impl Named {
         };
         Ok(Self {
             table,
-            column: text("column"),
+            column: text("column").map(SqlName::from),
             key: key.iter().map(datum).collect::<Result<_, _>>()?,
         })
     }
 }
 
 impl ExportedChange {
-    fn is_named(&self, table: &str, column: Option<&str>) -> bool {
+    fn is_named(&self, table: &str, column: Option<&SqlName>) -> bool {
         self.ownership.is_some()
             && table == self.subject.table().name
-            && column.is_none_or(|column| column.eq_ignore_ascii_case(self.subject.name()))
+            && column.is_none_or(|column| column == self.subject.name())
     }
 }
 

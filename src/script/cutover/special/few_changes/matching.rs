@@ -229,7 +229,7 @@ fn entries_per_row(
         !name.starts_with("_dotfill")
             && terms.iter().map(|(sql, _)| sql).chain(condition).any(|sql| is_written(sql))
     });
-    let is_set = |column: &str| set.iter().any(|name| name.eq_ignore_ascii_case(column));
+    let is_set = |column: &SqlName| set.iter().any(|name| name == column);
     let has_children = |key: &ForeignKey| {
         key.parent == table && (deletes || key.columns.iter().any(|(_, to)| is_set(to)))
     };
@@ -252,9 +252,7 @@ fn entries_per_row(
         let Some(trigger) = CreateTrigger::parse(&trigger.sql) else { return Ok(None) };
         let fires = match &trigger.event {
             Event::Insert => false,
-            Event::Update(of) => {
-                !deletes && (of.is_empty() || of.iter().any(|column| is_set(column)))
-            }
+            Event::Update(of) => !deletes && (of.is_empty() || of.iter().any(is_set)),
             Event::Delete => deletes,
         };
         if fires && !only_maintains_search(schema, &trigger)? {

@@ -70,11 +70,11 @@ fn compile(scratch: &Connection, step: &Step) -> Option<Compiled> {
 fn constants<'p>(plan: &'p Plan, rows: &RowAccess, sql: &ParsedSql) -> Vec<Constant<'p>> {
     let (tokens, mut all) = (sql.tokens(), Vec::new());
     for at in tokens.all().filter(|at| tokens.is(at + 1, "=") && tokens.is_literal(at + 2)) {
-        let name = tokens.name(at).to_ascii_lowercase();
+        let name = tokens.name(at);
         let read = rows.columns.iter().filter(|(_, column)| *column == name);
         for source in read.filter_map(|(object, _)| plan.objects[*object].source) {
             let (source, literal) = (&plan.sources[source], tokens.word(at + 2).to_owned());
-            let column = source.columns.iter().find(|one| one.name.eq_ignore_ascii_case(&name));
+            let column = source.columns.iter().find(|one| one.name == name);
             let column = column.filter(|one| one.is_ordinary());
             all.extend(column.map(|column| Constant { source, column, literal }));
         }

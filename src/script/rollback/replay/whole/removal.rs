@@ -24,6 +24,7 @@ use crate::runner::log::kept::KEPT;
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::cutover::prefix;
+use crate::text::name::SqlName;
 use crate::text::trigger::{CreateTrigger, Event};
 
 /// What one transaction drops, and the end of the log that is void afterwards.
@@ -88,7 +89,7 @@ pub(super) struct Search<'s> {
 }
 
 /// A new table or column, with the id of the record that drops it.
-type Creation = (i64, String);
+type Creation = (i64, SqlName);
 
 impl Search<'_> {
     /// Plans to drop the table `name` if it is new. Otherwise plans to drop its `wanted` columns,
@@ -106,9 +107,9 @@ impl Search<'_> {
         let columns = created.is_none().then_some(added.as_slice());
         let records = self.list_last_records(&table, columns, &undos, &own)?;
         let first = records.last().map_or(self.ledger.last_record(conn)? + 1, |one| one.id);
-        let is_void = |name: &str| {
+        let is_void = |name: &SqlName| {
             let later = undos.iter().filter(|(id, _)| *id > first);
-            later.filter_map(|(_, one)| one.dropped_index()).any(|it| it.eq_ignore_ascii_case(name))
+            later.filter_map(|(_, one)| one.dropped_index()).any(|it| it == name)
         };
         let indexes = own.into_iter().map(|index| (index.clone(), is_void(&index.name))).collect();
         let mut removal =
@@ -124,12 +125,10 @@ impl Search<'_> {
         for (id, column) in added {
             let mut shapes = removal.records.iter().flat_map(|record| record.shapes.iter());
             let is_filled = shapes.any(|shape| shape.has_column(&column));
-            let is_needed = is_filled
-                || id > first
-                || wanted.iter().any(|name| name.eq_ignore_ascii_case(&column));
+            let is_needed = is_filled || id > first || wanted.iter().any(|name| name == column);
             match (self.is_free(&removal, &undos, (id, first), Some(&column))?, is_needed) {
-                (true, true) => removal.columns.push(column),
-                (true, false) => removal.unfilled.push(column),
+                (true, true) => removal.columns.push(column.into()),
+                (true, false) => removal.unfilled.push(column.into()),
                 (false, true) => return Ok(None),
                 (false, false) => {}
             }
@@ -183,7 +182,7 @@ impl Search<'_> {
         removal: &Removal,
         undos: &[Undo],
         (created, first): (i64, i64),
-        column: Option<&str>,
+        column: Option<&SqlName>,
     ) -> Result<bool, DbError> {
         let (conn, table) = (self.conn, removal.table.name.as_str());
         if is_named_after(undos, created, table) || self.is_used(removal, column)? {
@@ -191,8 +190,7 @@ impl Search<'_> {
         }
         let uses = |shape: &Shape| {
             let mut names = shape.columns.iter().chain(&shape.guards);
-            shape.table == table
-                && column.is_none_or(|column| names.any(|name| name.eq_ignore_ascii_case(column)))
+            shape.table == table && column.is_none_or(|column| names.any(|name| name == column))
         };
         let sql = format!(
             "SELECT id FROM {} WHERE kind = 'rows' AND (id > ?1 AND id < ?2 OR ?3 AND id < 0) ORDER BY id DESC",
@@ -210,7 +208,7 @@ impl Search<'_> {
 
     /// Whether a trigger or a view uses the table or its `column`; or, for a column, a foreign key
     /// or an index that stays.
-    fn is_used(&self, removal: &Removal, column: Option<&str>) -> Result<bool, DbError> {
+    fn is_used(&self, removal: &Removal, column: Option<&SqlName>) -> Result<bool, DbError> {
         let table = removal.table.name.as_str();
         let objects = Objects::of(self.conn).not_prefixed(&prefix(self.ledger.n));
         let kinds: &[&str] =
@@ -242,7 +240,7 @@ impl Search<'_> {
 }
 
 fn is_among(columns: &[Creation], name: &str) -> bool {
-    columns.iter().any(|(_, column)| column.eq_ignore_ascii_case(name))
+    columns.iter().any(|(_, column)| column == name)
 }
 
 /// The id of the record that drops `table`, and those of its columns that records drop.
@@ -257,7 +255,7 @@ fn list_creations(undos: &[Undo], table: &Table) -> (Option<i64>, Vec<Creation>)
                 if name == table.name && !is_among(&added, column) =>
             {
                 let stored = table.column(column).filter(|column| !column.generated);
-                added.extend(stored.map(|column| (*id, column.name.to_string())));
+                added.extend(stored.map(|column| (*id, column.name.clone())));
             }
             _ => {}
         }

@@ -24,6 +24,7 @@ use crate::runner::log::block::{Block, Entry, Shape, fingerprint};
 use crate::runner::log::emptied::Defaults;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::Ledger;
+use crate::text::name::SqlName;
 
 /// The rows that one snapshot reads.
 const RANGE_ROWS: u64 = 4096;
@@ -76,7 +77,7 @@ pub(super) struct Trial<'t> {
     removal: &'t Removal,
     ledger: &'t Ledger,
     /// The columns that are read. The dropped ones come first.
-    names: Vec<String>,
+    names: Vec<SqlName>,
     /// The encoded defaults of the dropped columns.
     defaults: Vec<Vec<u8>>,
     has_blob_default: bool,
@@ -126,6 +127,7 @@ impl<'t> Trial<'t> {
             names.extend(table.stored_columns().map(|column| column.name.to_string()));
         }
         let defaults = Defaults::of(table, &names);
+        let mut names: Vec<SqlName> = names.into_iter().map(SqlName::from).collect();
         let has_blob_default =
             defaults.values().iter().any(|one| matches!(one, db::Datum::Blob(_)));
         let defaults = defaults.values().chunks(1).map(db::encoded).collect();
@@ -137,7 +139,7 @@ impl<'t> Trial<'t> {
                 if table.column(name).is_none() && table.scan.terms[0].sql != *name {
                     return Ok(None);
                 }
-                names.push(name.clone());
+                names.push(name.as_str().into());
             }
         }
         let (seen, outcome) = (vec![Seen::default(); removal.records.len()], Outcome::default());
@@ -293,8 +295,8 @@ impl<'t> Trial<'t> {
     }
 }
 
-fn find(names: &[String], name: &str) -> Option<usize> {
-    names.iter().position(|one| one.eq_ignore_ascii_case(name))
+fn find(names: &[SqlName], name: &str) -> Option<usize> {
+    names.iter().position(|one| one == name)
 }
 
 /// The encoding of each value of `row`.

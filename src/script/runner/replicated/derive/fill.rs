@@ -38,7 +38,7 @@ pub(super) struct Fill<'f> {
     value: Option<(String, Option<String>)>,
     /// The empty cells that the first `UPDATE` asks for.
     emptiness: Option<Emptiness>,
-    sources: Vec<String>,
+    sources: Vec<SqlName>,
     /// The column outside the key that an `UPDATE` assigns to it as it is.
     copied: Option<String>,
 }
@@ -82,8 +82,7 @@ impl<'f> Fill<'f> {
     }
 
     pub fn reads(&self, table: &str, column: &str) -> bool {
-        self.table.as_str() == table
-            && self.sources.iter().any(|name| name.eq_ignore_ascii_case(column))
+        self.table.as_str() == table && self.sources.iter().any(|name| name == column)
     }
 
     pub fn has_value(&self) -> bool {
@@ -154,8 +153,8 @@ impl<'f> Fill<'f> {
         for sql in std::iter::once(value).chain(filter.as_deref()) {
             let judged = expr::judge(table, name, sql);
             let sources = judged.map_err(|why| Refusal(why.to_string()))?.sources;
-            self.sources.extend(table.with_bases(&sources));
-            self.sources.extend(sources);
+            self.sources
+                .extend(table.with_bases(&sources).into_iter().chain(sources).map(SqlName::from));
         }
         self.check_emptiness(emptiness)?;
         let mut words = tokens(value);

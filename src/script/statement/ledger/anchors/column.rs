@@ -6,6 +6,7 @@ use rusqlite::Connection;
 use super::WHAT;
 use crate::db::quote::{ident, list};
 use crate::db::{Affinity, Column, DbError, Sql, Table};
+use crate::text::name::SqlName;
 
 /// The rows that are read at each end of the table, under the write lock.
 const SAMPLE_ROWS: u32 = 50;
@@ -30,12 +31,12 @@ pub(super) struct Avoided<'a> {
 }
 
 impl Avoided<'_> {
-    pub fn has(&self, column: &str) -> bool {
-        self.drops(column) || self.updated.iter().any(|name| name.eq_ignore_ascii_case(column))
+    pub fn has(&self, column: &SqlName) -> bool {
+        self.drops(column) || self.updated.iter().any(|name| *name == column)
     }
 
-    fn drops(&self, column: &str) -> bool {
-        self.dropped.is_some_and(|name| name.eq_ignore_ascii_case(column))
+    fn drops(&self, column: &SqlName) -> bool {
+        self.dropped.is_some_and(|name| name == column)
     }
 }
 

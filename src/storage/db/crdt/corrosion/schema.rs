@@ -39,7 +39,7 @@ pub fn is_agents_table(conn: &Connection, table: &str) -> Result<bool, DbError> 
 }
 
 /// The names and definitions that the agent has recorded of one `kind`: `table` or `index`.
-pub fn recorded(conn: &Connection, kind: &str) -> Result<Vec<(String, String)>, DbError> {
+pub fn recorded(conn: &Connection, kind: &str) -> Result<Vec<(SqlName, String)>, DbError> {
     if !SCHEMA.is_here(conn)? {
         return Ok(Vec::new());
     }
@@ -49,7 +49,7 @@ pub fn recorded(conn: &Connection, kind: &str) -> Result<Vec<(String, String)>, 
 
 /// The index of that name, as the agent has recorded it.
 pub fn recorded_index(conn: &Connection, name: &str) -> Result<Option<CreateIndex>, DbError> {
-    let found = recorded(conn, "index")?.into_iter().find(|one| one.0.eq_ignore_ascii_case(name));
+    let found = recorded(conn, "index")?.into_iter().find(|one| one.0 == name);
     Ok(found.and_then(|(_, sql)| CreateIndex::parse(&sql)))
 }
 
