@@ -194,7 +194,7 @@ pub(super) fn fill_lines<'f>(
 /// How copies are written, given the reason for rows if there is one.
 pub(super) fn copy_method(why_rows: Option<&str>) -> String {
     why_rows.map_or_else(
-        || "page by page, built on all cores".to_owned(),
+        || "page by page".to_owned(),
         |why| format!("row by row, because {}", shown(why)),
     )
 }

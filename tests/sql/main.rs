@@ -49,6 +49,7 @@ mod a_slice_has_what_its_rows_read;
 mod a_spatial_index_is_built_aside;
 mod a_switch_keeps_writes_without_triggers;
 mod a_table_is_rebuilt_online;
+mod a_whole_copy_is_made_of_pages;
 mod a_write_counts_before_or_after_the_file;
 mod an_index_is_built_online;
 mod an_undo_record_finds_its_row;

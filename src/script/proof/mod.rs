@@ -223,7 +223,7 @@ pub(crate) struct Proof<'p> {
     pub rewritten: BTreeSet<usize>,
     /// What the parts that have made the copies remember. The caller sets it.
     pub memory: Option<&'p Memory>,
-    measured: Measured,
+    pub measured: Measured,
     pub cost: Cost,
     watch: Arc<Watch>,
 }

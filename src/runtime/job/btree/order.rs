@@ -70,6 +70,11 @@ impl RowOrder {
         self.key.is_empty()
     }
 
+    /// Whether both have the same key, whatever the formats of their pages are.
+    pub fn has_key_of(&self, other: &Self) -> bool {
+        self.key == other.key
+    }
+
     pub fn new_packer(&self) -> Packer {
         Packer::new(self.format, if self.has_rowids() { Keys::Rowids } else { Keys::Records })
     }

@@ -3,8 +3,8 @@
 //! Rows are written:
 //! - if all copies are small, where pages would gain nothing;
 //! - with a limit that needs smaller batches than one of pages;
-//! - for a search index, and a copy that is computed whole unless [parts make it](super::numbered):
-//!   their rows do not arrive in ranges;
+//! - for a search index;
+//! - for a copy that is computed whole, unless a proof will compare it: rows are read back instead;
 //! - for random values that have no seed, and the user's functions: nothing can compute them again,
 //!   so each batch is read back. A trigger that reads the clock counts only without a proof;
 //! - with used reserved bytes or a schema format from before `SQLite` 3.3, whose structures dotfill
@@ -15,7 +15,6 @@
 
 use rusqlite::Connection;
 
-use super::numbered;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::state::CopyProgress;
@@ -80,7 +79,7 @@ pub(super) fn why_copy_has_rows(
     match () {
         () if copy.storage().is_none() => Some("the copy is a search index"),
         () if !progress.by_ranges => {
-            (!is_proven || !numbered::applies_to(file, copy)).then_some(COMPUTED_WHOLE)
+            (!is_proven || !file.is_repeatable(copy)).then_some(COMPUTED_WHOLE)
         }
         () if is_proven && file.stamped_columns(copy).is_some() => None,
         // No second computation can check such rows, so each batch of them is read back.

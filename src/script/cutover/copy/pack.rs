@@ -7,6 +7,7 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::slice::{Slice, SliceRunner};
 use crate::cutover::special::counters::{Counts, Passed};
 use crate::cutover::tables::copy_table::{CopyTable, WHAT};
@@ -135,9 +136,7 @@ pub(super) fn pack_slice(
     let Some(rowids) = range.rowids().filter(|_| batcher.keys == Keys::Rowids) else {
         return Ok(None);
     };
-    let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main')";
-    let names: Vec<String> = conn.all(WHAT, sql, [&copy.name], |row| row.get(0))?;
-    if !copy.shape.table.columns.iter().map(|column| &column.name).eq(&names) {
+    if !has_columns_of_copy(conn, copy)? {
         return Ok(None);
     }
     let (mut source, own_format) = (pages::pages_of(conn)?, Format::of(conn)?);
@@ -156,6 +155,13 @@ pub(super) fn pack_slice(
     counts.add_range(slices.file(), copy, conn, &written.raw, passed)?;
     let covered = Covered { through: &range.through, passed: range.rows, counts: &counts };
     Ok(Some(batcher.finish(&RowBuffer::default(), &covered)))
+}
+
+/// Whether the records of the result in `slice` have the fields of `copy`. A slice may keep a column that the file drops.
+pub(super) fn has_columns_of_copy(slice: &Connection, copy: &CopyPlan) -> Result<bool, DbError> {
+    let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main')";
+    let names: Vec<String> = slice.all(WHAT, sql, [&copy.name], |row| row.get(0))?;
+    Ok(copy.shape.table.columns.iter().map(|column| &column.name).eq(&names))
 }
 
 /// Lets `fill` create and fill `table` in a private database, and calls `visit` for each of the table's records.

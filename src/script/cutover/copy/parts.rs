@@ -39,23 +39,27 @@ use crate::job::error::Result;
 use crate::lineage::Role;
 use crate::lineage::index_types::ObjectId;
 use crate::pages::Format;
-use crate::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
+use crate::proof::{
+    Candidate, CopyMaker, File, Measured, Memory, PartMaker, Proof, Rewrites, Watch,
+};
 
 /// After this many failed parts, slices compute all further ranges.
 const FAILURES_MAX: u32 = 4;
 
-/// Prepares the file to run in parts. Returns `None` if it cannot; the proof will then report why.
+/// Prepares the file to run in parts. Returns `None` if it cannot; the proof will then report why. Either way,
+/// `measured` gets the sizes that were read, so that the proof need not read them again.
 pub(super) fn prepare<'p>(
     job: &mut Job<'_>,
     slices: &SliceRunner<'_>,
-    file: &'p File<'p>,
-    candidate: &'p Candidate,
+    (file, candidate): (&'p File<'p>, &'p Candidate),
     watch: &Arc<Watch>,
+    measured: &mut Measured,
 ) -> Result<Option<PartMaker<'p>>> {
     let prepared = run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| {
         slices.readers.read_long(|live| Ok(Proof::prepare(live, file, candidate, watch).ok()))
     })?;
     let Some(mut proof) = prepared else { return Ok(None) };
+    measured.clone_from(&proof.measured);
     job.begin_snapshots(&mut |_| Ok(proof.begin_snapshot()?))?;
     let rewrites = keep_hidden_rowids(slices.plan);
     run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| Ok(proof.into_maker(&rewrites).ok()))

@@ -9,7 +9,7 @@ use rusqlite::config::DbConfig;
 use super::failure::name_statement;
 use super::input::{SliceInput, SliceLimit};
 use super::table::{Loading, Order, RowTally, Selected, SliceTable};
-use super::{Capacity, Slice, SliceRunner, Statements, WHAT};
+use super::{Capacity, Slice, SliceRunner, Statements, WHAT, transfer};
 use crate::cutover::analyse::checks::Check;
 use crate::cutover::analyse::flow::{Flow, Found, Selection, VALUES};
 use crate::cutover::analyse::groups::Group;
@@ -194,6 +194,12 @@ fn load_rows(
     let tally = RowTally::register(conn)?;
     for (number, selections) in selections(slices, input, &found) {
         let source = &slices.plan.sources[number];
+        if input.part().is_none()
+            && let Some(rows) = transfer_whole(slices, conn, input, number)?
+        {
+            slices.loaded.fetch_add(rows, Relaxed);
+            continue;
+        }
         let table = SliceTable::new(conn, slices.plan, number, loading)?;
         for (rows, cut) in &selections {
             let value = |at: usize| match () {
@@ -208,6 +214,27 @@ fn load_rows(
         table.finish(conn)?;
     }
     Ok(())
+}
+
+/// Loads all rows of source `number` by a [`transfer`], and returns their number; `None` if they need an ordinary `INSERT`.
+fn transfer_whole(
+    slices: &SliceRunner<'_>,
+    conn: &Connection,
+    input: SliceInput<'_>,
+    number: SourceId,
+) -> Result<Option<u64>, DbError> {
+    let (plan, none) = (slices.plan, BTreeSet::new());
+    let source = &plan.sources[number];
+    let unused = if slices.loads_all { &none } else { &plan.unused[number] };
+    if !transfer::is_cheapest(&slices.db, source, unused)? {
+        return Ok(None);
+    }
+    let indexes = plan.definitions.iter().filter(|one| {
+        one.kind == "index"
+            && one.table == source.table.name
+            && (one.is_unique_index() || input.searches() && may_be_searched(slices, input, one))
+    });
+    transfer::load(conn, source, indexes)
 }
 
 /// Some rows of a source, and the columns that are NULL in their place: see [`Flow::cut_columns`].
@@ -265,7 +292,8 @@ fn complete_schema(
         let is_needed = match one.kind.as_str() {
             "view" => uses.contains(&Use::View(name)),
             "trigger" => uses.contains(&Use::Trigger(name)),
-            "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
+            "index" if db::definition(conn, "index", &name)?.is_some() => false,
+            "index" if one.is_unique_index() => true,
             // An index that needs a function or a collation of the application only makes a search faster.
             "index" if searches && may_be_searched(slices, input, one) => {
                 match conn.execute_batch(&one.sql).doing(WHAT) {

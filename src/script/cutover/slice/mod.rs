@@ -13,6 +13,7 @@ pub(super) mod range;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

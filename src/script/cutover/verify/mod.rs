@@ -50,7 +50,7 @@ pub(super) fn verify_rows(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_
     let (slices, file) = (catch_up.slices, catch_up.slices.file());
     for (at, copy) in file.plan.copies.iter_enumerated() {
         let progress = &state::of(runner).copies[at];
-        // Parts have made these pages, and nothing has read them back.
+        // Nothing has read these pages back.
         if !progress.by_ranges && progress.has_pages {
             catch_up.recompute_whole(runner, &[at])?;
             continue;
