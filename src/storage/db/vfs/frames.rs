@@ -12,12 +12,15 @@
 //! - No interface returns the private header, so [`Wal`] repeats a struct of `SQLite`. It is used only with the version that
 //!   it was read from, and only if its pointers and its header are as expected. Otherwise the caller writes the pages.
 
+mod checksum;
+
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
 
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_vfs};
 use rusqlite::{Connection, TransactionState};
 
+use self::checksum::PageSummer;
 use super::gather::FRAME_HEADER_BYTES;
 use super::wal::{WalMark, enter_frame, frame_offset};
 use super::{check, main_file, methods, overwrite_pages};
@@ -137,11 +140,11 @@ unsafe fn append(wal: *mut Wal, committed: WalMark, pages: &[(u32, &[u8])]) -> R
             let length = c_int::try_from(bytes.len()).map_err(|_| ffi::SQLITE_IOERR_WRITE)?;
             check(super::write(log_file, bytes.as_ptr().cast(), length, offset))
         };
-        let mut sum = header.last_sum;
+        let (mut sum, summer) = (header.last_sum, PageSummer::new(page_bytes));
         for ((page, bytes), frame) in pages.iter().zip(header.frames..) {
             let mut head = [0; FRAME_HEADER_BYTES];
             head[..4].copy_from_slice(&page.to_be_bytes());
-            sum = extend_checksum(extend_checksum(sum, &head[..8]), bytes);
+            sum = summer.extend(checksum::extend(sum, &head[..8]), bytes);
             head[8..16].copy_from_slice(&header.salt);
             head[16..].copy_from_slice(sum.map(u32::to_be_bytes).as_flattened());
             let offset = frame_offset(frame, page_bytes);
@@ -157,16 +160,6 @@ unsafe fn append(wal: *mut Wal, committed: WalMark, pages: &[(u32, &[u8])]) -> R
     }
     APPENDED.set(APPENDED.get() + pages.len() as u64);
     Ok(true)
-}
-
-/// Continues the checksum of a WAL over `bytes`, which it reads as words in the byte order of this machine.
-#[inline]
-fn extend_checksum([mut first, mut second]: [u32; 2], bytes: &[u8]) -> [u32; 2] {
-    for [even, odd] in bytes.as_chunks().0.as_chunks().0 {
-        first = first.wrapping_add(u32::from_ne_bytes(*even)).wrapping_add(second);
-        second = second.wrapping_add(u32::from_ne_bytes(*odd)).wrapping_add(first);
-    }
-    [first, second]
 }
 
 #[cfg(test)]
