@@ -63,19 +63,36 @@ pub struct Leaves<'c> {
     cache: HashMap<i64, Rc<Leaf>>,
 }
 
-/// The entries of one segment that [`Leaves::each_term`] has yet to pass.
-struct Cursor {
-    leaves: Segment,
+/// Reads the entries of some leaves of one segment, whose rowids `I` gives in ascending order.
+pub struct Cursor<I = Segment> {
+    leaves: I,
     entries: std::vec::IntoIter<Entry>,
     known: Option<(i64, Term)>,
 }
 
-impl Cursor {
+impl<I: Iterator<Item = i64>> Cursor<I> {
+    pub fn new(index: &Leaves<'_>, leaves: I) -> Result<Self, DbError> {
+        let mut cursor = Self { leaves, entries: Vec::new().into_iter(), known: None };
+        cursor.refill(index).map(|()| cursor)
+    }
+
     fn peek(&self) -> Option<&Entry> {
         self.entries.as_slice().first()
     }
 
-    /// Reads further leaves until it has an entry, or the segment has ended.
+    /// Takes the next entry.
+    #[inline]
+    pub fn advance(&mut self, index: &Leaves<'_>) -> Result<Option<Entry>, DbError> {
+        let entry = self.entries.next();
+        self.refill(index).map(|()| entry)
+    }
+
+    /// Whether the next entry is the last one of its leaf.
+    pub fn is_at_end_of_leaf(&self) -> bool {
+        self.entries.len() == 1
+    }
+
+    /// Reads further leaves until it has an entry, or no leaf is left.
     #[inline]
     fn refill(&mut self, index: &Leaves<'_>) -> Result<(), DbError> {
         while self.peek().is_none()
@@ -134,9 +151,7 @@ impl<'c> Leaves<'c> {
     pub fn each_term(&self, visit: &mut dyn FnMut(&[u8], &[FoundRow])) -> Result<(), DbError> {
         let (mut cursors, mut rows) = (Vec::new(), Vec::new());
         for leaves in self.list_segments()? {
-            let mut cursor = Cursor { leaves, entries: Vec::new().into_iter(), known: None };
-            cursor.refill(self)?;
-            cursors.push(cursor);
+            cursors.push(Cursor::new(self, leaves)?);
         }
         while let Some(term) =
             cursors.iter().filter_map(|cursor| Some(&cursor.peek()?.term)).min().cloned()
@@ -163,10 +178,9 @@ impl<'c> Leaves<'c> {
         for at in (0..active.len()).rev() {
             let cursor = &mut *active[at];
             if cursor.peek().map(|entry| entry.rowid) == lowest
-                && let Some(Entry { term, rowid, positions }) = cursor.entries.next()
+                && let Some(Entry { term, rowid, positions }) = cursor.advance(self)?
             {
                 newest = positions.map(|hash| (rowid, hash));
-                cursor.refill(self)?;
                 let has_term = |next: &Entry| Rc::ptr_eq(&next.term, &term) || next.term == term;
                 if !cursor.peek().is_some_and(has_term) {
                     active.remove(at);

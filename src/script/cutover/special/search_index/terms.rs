@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use rusqlite::{Connection, params_from_iter};
 
 use crate::cutover::slice::input::SliceLimit;
-use crate::db::full_text::leaves::{Entry, Leaves, Term, segment_of};
+use crate::db::full_text::leaves::{Cursor, Entry, Leaves, Term, segment_of};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::lineage::{Mirror, Search};
 
@@ -29,25 +29,6 @@ pub(super) struct Comparison<'c> {
     /// An empty private database.
     pub scratch: &'c Connection,
     pub limit: &'c SliceLimit,
-}
-
-/// The entries in the changed leaves of one segment, on one side.
-struct Cursor<'c> {
-    side: usize,
-    ids: std::slice::Iter<'c, i64>,
-    entries: std::vec::IntoIter<Entry>,
-    known: Option<(i64, Term)>,
-}
-
-impl Cursor<'_> {
-    fn next(&mut self, sides: &[Leaves<'_>; 2]) -> Result<Option<Entry>, DbError> {
-        while self.entries.as_slice().is_empty()
-            && let Some(id) = self.ids.next()
-        {
-            self.entries = sides[self.side].read(*id, &mut self.known)?.into_iter();
-        }
-        Ok(self.entries.next())
-    }
 }
 
 impl Comparison<'_> {
@@ -101,22 +82,21 @@ impl Comparison<'_> {
     ) -> Result<bool, DbError> {
         let (mut cursors, mut heads) = (Vec::new(), BinaryHeap::new());
         for ids in leaves.chunk_by(|id, next| segment_of(*id) == segment_of(*next)) {
-            for side in 0..sides.len() {
-                let mut cursor =
-                    Cursor { side, ids: ids.iter(), entries: Vec::new().into_iter(), known: None };
-                heads.extend(cursor.next(sides)?.map(|entry| Reverse((entry, cursors.len()))));
-                cursors.push(cursor);
+            for (side, index) in sides.iter().enumerate() {
+                let mut cursor = Cursor::new(index, ids.iter().copied())?;
+                heads.extend(cursor.advance(index)?.map(|entry| Reverse((entry, cursors.len()))));
+                cursors.push((side, cursor));
             }
         }
         // The sides and the positions of the entries with one term and one rowid.
         let mut group = Vec::new();
         while let Some(Reverse((entry, at))) = heads.pop() {
-            let is_new_leaf = cursors[at].entries.as_slice().is_empty();
-            if is_new_leaf && self.limit.is_over() {
+            let (side, cursor) = &mut cursors[at];
+            if cursor.is_at_end_of_leaf() && self.limit.is_over() {
                 return Ok(false);
             }
-            heads.extend(cursors[at].next(sides)?.map(|next| Reverse((next, at))));
-            group.push((cursors[at].side, entry.positions));
+            heads.extend(cursor.advance(&sides[*side])?.map(|next| Reverse((next, at))));
+            group.push((*side, entry.positions));
             if heads.peek().is_some_and(|Reverse((next, _))| {
                 next.rowid == entry.rowid && next.term == entry.term
             }) {
