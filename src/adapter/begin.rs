@@ -49,7 +49,7 @@ impl Session<'_> {
             self.tracker = Tracker::new(&conn, &hello.history_tables)?;
         }
 
-        tables.retain(|table| !hello.history_tables.iter().any(|listed| listed.as_str() == table));
+        tables.retain(|table| !hello.history_tables.iter().any(|listed| listed == table));
         if !self.context.sql.drop_anyway {
             let names = tables.iter().filter(|name| !name.starts_with("_dotfill"));
             self.sources.tables = names.map(|name| name.to_ascii_lowercase()).collect();

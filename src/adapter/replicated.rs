@@ -30,9 +30,7 @@ impl Session<'_> {
     /// Refuses an `UPDATE` or `INSERT` of a replicated table without the option `replicate`.
     pub(super) fn check_may_replicate(&self, sql: &str) -> Result<(), Failure> {
         let table = Tokens::new(sql).ok().and_then(|tokens| updated_or_inserted_table(&tokens));
-        let table = table.filter(|name| {
-            !self.hello.history_tables.iter().any(|listed| listed.as_str() == name.as_str())
-        });
+        let table = table.filter(|name| !self.hello.history_tables.contains(name));
         table.map_or(Ok(()), |table| self.check_may_write(&table))
     }
 
