@@ -21,7 +21,7 @@ const RANGE_ROWS_MIN: u64 = 10_000;
 
 /// The rows that are searched for a warning, at each end of the table. A table with a column that has no type is searched
 /// further, because it gets the warning unless the search has seen every row.
-const SAMPLE_ROWS: u32 = 10_000;
+const SAMPLE_ROWS: u32 = 2000;
 const SAMPLE_ROWS_UNTYPED: u32 = 100_000;
 
 /// A quick form of [`may_write`], for warnings. A column without a type counts only if it holds a blob, or if the table is too

@@ -299,7 +299,7 @@ fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
         return Ok(Size::default());
     }
     let rows: u64 = match Table::read_to_index(conn, &name) {
-        Ok(table) => table.count_rows(conn)?,
+        Ok(table) => table.estimate_rows(conn)?,
         Err(_) if kind == "shadow" => {
             conn.value(what, &format!("SELECT count(*) FROM {}", ident(&name)), [])?
         }

@@ -20,6 +20,9 @@ use crate::db::{self, Column, Datum, DbError, KeyKind, Pick, Position, Range, Sq
 const PAGES_PER_RANGE: u64 = 8;
 const PAGES_MIN: u64 = 64;
 const PAGES_MAX: u64 = 2048;
+/// An estimate of a table's rows reads the pages for so many ranges. Counting so many rows takes little longer.
+const ESTIMATED_RANGES: u64 = 16;
+const COUNTED_ROWS_MAX: u64 = 100_000;
 
 /// Given the rows of a table, returns the number of rows before each cut, in ascending order.
 type Cuts<'c> = &'c dyn Fn(u64) -> Vec<u64>;
@@ -91,6 +94,17 @@ impl Range {
 }
 
 impl Table {
+    /// The number of its rows: exact for a small table, and otherwise estimated from a few pages.
+    #[doc(hidden, alias = "internal")]
+    pub fn estimate_rows(&self, conn: &Connection) -> Result<u64, DbError> {
+        let estimate = std::cell::Cell::new(0);
+        Range::cut_at(conn, self, ESTIMATED_RANGES, &|rows| {
+            estimate.set(rows);
+            Vec::new()
+        })?;
+        if estimate.get() > COUNTED_ROWS_MAX { Ok(estimate.get()) } else { self.count_rows(conn) }
+    }
+
     /// The bytes of each stored column in about `count` rows from all over the table.
     #[doc(hidden, alias = "internal")]
     pub fn sample_lengths(&self, conn: &Connection, count: u64) -> Result<Vec<Vec<u64>>, DbError> {

@@ -23,11 +23,13 @@ use crate::warning::Concern;
 
 /// The last round cannot compute so many rows again within its time.
 pub(crate) const GROUP_ROWS_MAX: u64 = 10_000;
-/// The groups of a larger table are counted in so many runs of neighbouring rows. One run can hold a group that is too large.
-const RUNS: u64 = 16;
-const RUN_ROWS: u64 = 12_000;
+/// The groups of a larger table are counted in a sample: one in so many of its rows, within these bounds.
+const SAMPLED_EVERY: u64 = 16;
+const SAMPLE_ROWS: (u64, u64) = (48_000, 192_000);
+/// The sample consists of so many runs of neighbouring rows.
+const RUNS: u64 = 64;
 /// The most frequent keys that are kept of each run.
-const KEYS_OF_RUN: u64 = 8;
+const KEYS_OF_RUN: u64 = 16;
 /// So many sampled rows of one group may be chance.
 const CHANCE_ROWS: u64 = 8;
 /// How long one question about the rows may take.
@@ -265,12 +267,14 @@ impl<'p> Groups<'p> {
     /// Whether one has more than [`GROUP_ROWS_MAX`] rows, as far as a sample of a large table shows.
     fn have_large_one(&self, conn: &Connection) -> Result<bool, DbError> {
         let (table, width) = (self.table, self.terms.len());
-        let (rows, mut runs) = (table.count_rows(conn)?, Vec::new());
-        if rows <= RUNS * RUN_ROWS {
+        let (rows, mut runs) = (table.estimate_rows(conn)?, Vec::new());
+        let sample_rows = (rows / SAMPLED_EVERY).clamp(SAMPLE_ROWS.0, SAMPLE_ROWS.1);
+        if rows <= sample_rows {
             runs.push(Range { rows, ..Range::beyond(None) });
         } else {
-            for place in Range::dividing(conn, table, RUN_ROWS, RUNS)? {
-                runs.extend(Splitter::new(table, RUN_ROWS, place.after).next_range(conn)?);
+            let run_rows = sample_rows / RUNS;
+            for place in Range::dividing(conn, table, run_rows, RUNS)? {
+                runs.extend(Splitter::new(table, run_rows, place.after).next_range(conn)?);
             }
         }
 

@@ -71,7 +71,7 @@ fn loads_rows_often(
             let (per_root, passes) = if is_own && !plan.skips_errors { (2, 2) } else { (16, 8) };
             if *loaded > per_root * roots
                 && loaded.saturating_mul(rows_total / roots)
-                    > passes * plan.sources[*source].table.count_rows(conn)?
+                    > passes * plan.sources[*source].table.estimate_rows(conn)?
             {
                 return Ok(true);
             }

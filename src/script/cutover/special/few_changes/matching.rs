@@ -331,7 +331,7 @@ fn seems_few(plan: &Plan, live: &Connection, statement: &Narrowed) -> Result<boo
         sample.extend(live.first(WHAT, &sql, [start], |row| row.get::<_, i64>(0))?);
     }
     let found = find(&statement.condition_within(table, &sample))?.len() as u64;
-    let (rows, sampled) = (table.count_rows(live)?, sample.len() as u64);
+    let (rows, sampled) = (table.estimate_rows(live)?, sample.len() as u64);
     let at_least = found.saturating_sub(2 * found.isqrt());
     Ok(match () {
         () if at_least * rows > extent.rows_max() * sampled => false,
