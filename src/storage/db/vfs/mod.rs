@@ -398,8 +398,12 @@ unsafe extern "C" fn write_db(
         let Some(runs) = runs.as_mut() else { return real!(xWrite(db, from, n, at)) };
         let page = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
         let file = &mut |data: &[u8], at| write_through(db, data, at);
-        let written = runs.write(page, at, file, &methods(db).buffers.refuses_runs);
-        written.err().unwrap_or(ffi::SQLITE_OK)
+        match runs.write(page, at, file, &methods(db).buffers.refuses_runs) {
+            Ok(()) if runs.is_sync_due_after(page.len()) => {
+                real!(xSync(db, ffi::SQLITE_SYNC_NORMAL))
+            }
+            written => written.err().unwrap_or(ffi::SQLITE_OK),
+        }
     }
 }
 

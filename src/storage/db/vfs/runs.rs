@@ -22,6 +22,9 @@ use super::wal::{Copyable, frame_offset};
 
 /// A write ends at a multiple of this size, so that the operating system can cache it in one piece.
 const BLOCK_BYTES: usize = 64 << 10;
+/// A checkpoint syncs the database each time it has copied so much. After a long read it may copy several GiB, and one sync
+/// of those would keep the disk busy for a second, during which the application could read no page that is not cached.
+const UNSYNCED_BYTES_MAX: usize = 48 << 20;
 
 /// A callback that reads from the WAL: it fills a buffer from the given offset.
 pub(super) type ReadWal<'r> = &'r mut dyn FnMut(&mut [u8], i64) -> Result<(), c_int>;
@@ -43,6 +46,7 @@ pub(super) struct Runs {
     held: std::ops::Range<usize>,
     content: Vec<u8>,
     is_written: bool,
+    unsynced_bytes: usize,
 }
 
 impl Runs {
@@ -58,7 +62,20 @@ impl Runs {
         sources.retain(|source| {
             wal.frames.contains(&source.frame) && (1..=wal.page_count).contains(&source.page)
         });
-        Self { sources, next: 0, held: 0..0, content: Vec::new(), is_written: false }
+        Self {
+            sources,
+            next: 0,
+            held: 0..0,
+            content: Vec::new(),
+            is_written: false,
+            unsynced_bytes: 0,
+        }
+    }
+
+    /// Counts a page of so many `bytes` that `SQLite` has copied. Returns whether the caller must sync the database now.
+    pub fn is_sync_due_after(&mut self, bytes: usize) -> bool {
+        self.unsynced_bytes = (self.unsynced_bytes + bytes) % UNSYNCED_BYTES_MAX;
+        self.unsynced_bytes == 0
     }
 
     /// Handles `SQLite`'s read of one page from the WAL. Returns false if the caller must fill `to` itself.
@@ -205,6 +222,17 @@ mod tests {
                 runs.write(&content, place, write_file, &Cell::new(false)).expect("written");
             }
             (file, writes)
+        }
+    }
+
+    #[test]
+    fn a_long_checkpoint_syncs_in_equal_steps_with_any_page_size() {
+        for page_bytes in [512, PAGE, 1 << 16] {
+            let mut runs = Runs::new(&Copyable { frames: 0..0, pages: Vec::new(), page_count: 0 });
+            let copied = (page_bytes..=100 << 20).step_by(page_bytes);
+            let synced: Vec<usize> =
+                copied.filter(|_| runs.is_sync_due_after(page_bytes)).collect();
+            assert_eq!(synced, [48 << 20, 96 << 20]);
         }
     }
 
