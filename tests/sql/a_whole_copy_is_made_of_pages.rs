@@ -85,6 +85,26 @@ fn the_checks_of_a_source_still_stop_the_file() {
 }
 
 #[test]
+fn a_file_that_would_miss_rows_through_a_damaged_index_changes_nothing() {
+    let partial = "CREATE INDEX by_g ON t (g) WHERE k > 500";
+    let scene = scene("", ("(k, g, v)", partial), &format!("{}; DROP TABLE t", FILES[3]));
+    scene.write("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, ' WHERE k > 500', '')");
+    scene.fails(&["unchanged"]);
+    assert_eq!(scene.read("SELECT count(*) FROM t NOT INDEXED"), "6364");
+}
+
+#[test]
+fn a_value_keeps_its_type_if_that_of_its_column_was_edited() {
+    let scene = scene("", ("(k UNIQUE, g BLOB, v)", ""), FILES[2]);
+    scene.write(
+        "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, 'BLOB', 'TEXT')",
+    );
+    scene.run();
+    // SQLite converts only the rows that it writes, which are a third of the 6,364.
+    assert_eq!(scene.read("SELECT sum(typeof(g) = 'integer') FROM t"), "4243");
+}
+
+#[test]
 fn a_run_that_is_stopped_after_any_commit_continues_with_later_writes() {
     const WRITES: &str = "DELETE FROM t WHERE g = 3; UPDATE t SET v = 'new' WHERE g = 30";
     let plain = scene("", SOURCES[3], FILES[0]);

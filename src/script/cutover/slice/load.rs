@@ -195,6 +195,7 @@ fn load_rows(
     for (number, selections) in selections(slices, input, &found) {
         let source = &slices.plan.sources[number];
         if input.part().is_none()
+            && loading == Loading::Direct
             && let Some(rows) = transfer_whole(slices, conn, input, number)?
         {
             slices.loaded.fetch_add(rows, Relaxed);

@@ -4,8 +4,8 @@
 //! Those go into a twin without constraints, whose b-trees the table then gets. So do rows with `STORED` columns, which an
 //! `INSERT` would compute again.
 //!
-//! If a column's type was edited in `sqlite_schema`, a copy converts the stored values to that
-//! type.
+//! If a column's type was edited in `sqlite_schema`, this converts the stored values to that type. A [transfer](super::transfer)
+//! does not.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -62,10 +62,32 @@ pub(super) fn load<'i>(
     }
 
     let rows = without_checks(conn, &source.table.name, || try_transfer(conn, &source.table))?;
-    for index in indexes.iter().filter(|_| rows.is_none()) {
-        conn.execute_batch(&format!("DROP INDEX main.{}", ident(&index.name))).doing(WHAT)?;
+    if let Some(rows) = rows {
+        rebuild_damaged_indexes(conn, &source.table, rows)?;
+    } else {
+        for index in indexes {
+            conn.execute_batch(&format!("DROP INDEX main.{}", ident(&index.name))).doing(WHAT)?;
+        }
     }
     Ok(rows)
+}
+
+/// Builds each index of `table` again that does not have an entry for each of its `rows`. The file would otherwise miss rows
+/// both here and in the proof, which reads the same index, and could then drop the only copy of them.
+fn rebuild_damaged_indexes(conn: &Connection, table: &Table, rows: u64) -> Result<(), DbError> {
+    for index in Objects::indexes(conn).on_table(&table.name).names()? {
+        let (table, index) = (table.sql(), ident(&index));
+        let count = format!("SELECT count(1) FROM main.{table} INDEXED BY {index}");
+        match conn.value::<u64>(WHAT, &count, []) {
+            Ok(entries) if entries != rows => {
+                conn.execute_batch(&format!("REINDEX main.{index}")).doing(WHAT)?;
+            }
+            // No statement can search an index that needs a collation of the application.
+            Err(error) if !error.is_statement_error() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 fn try_transfer(conn: &Connection, table: &Table) -> Result<Option<u64>, DbError> {
