@@ -62,15 +62,18 @@ impl<'a> Advice<'a> {
         self.stored(plain, |_, conn| Suggestion::resuming(conn, self.db, id, phase, is_sql))
     }
 
-    /// The run that starts migration `id` again after this rollback, as it was started last time.
-    pub fn run_again(&self, id: &str) -> Suggestion {
+    /// The command that has last run migration `id`. A rollback removes it from the database, so read it before that.
+    pub fn last_run(&self, id: &str) -> Option<Request> {
+        Request::read(&db::open(self.db, Access::Read).ok()?, id, "run").ok()?
+    }
+
+    /// The run that starts migration `id` again after this rollback, as it was started `last` time.
+    pub fn run_again(&self, id: &str, last: Option<&Request>) -> Suggestion {
         let own = &self.args.request;
         let of_rollback =
             self.plain("run", own).repeating(own).without(&["prepare", "left", "foreign-keys"]);
         let again = self.stored(of_rollback, |of_rollback, conn| {
-            let last = Request::read(conn, id, "run")?;
-            let as_before =
-                last.map(|last| of_rollback.clone().repeating(&last).for_one_database());
+            let as_before = last.map(|last| of_rollback.clone().repeating(last).for_one_database());
             // Outside of its folder, a file would run without its history row.
             let seal = MigrationRow::read(conn, id)?.and_then(|row| Seal::read(&row.text));
             let folder = seal.and_then(|seal| seal.folder).filter(|_| !of_rollback.names_several());
@@ -94,7 +97,7 @@ impl<'a> Advice<'a> {
     pub fn file_of(&self, id: &str) -> Option<PathBuf> {
         let named = self.name().map(PathBuf::from).filter(|path| path.is_file());
         named.or_else(|| {
-            let run = Request::read(&db::open(self.db, Access::Read).ok()?, id, "run").ok()??;
+            let run = self.last_run(id)?;
             let [file] = &run.operands[..] else { return None };
             Some(Path::new(&run.directory).join(file)).filter(|path| path.is_file())
         })

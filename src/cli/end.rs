@@ -74,6 +74,7 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
         options.sql.engine.down_rules.obstacle.clone().map_or(Ok(()), Err)?;
         cleared.note_down(down);
     }
+    let last_run = context.advice().last_run(migration.id.as_str());
     let report = context.with_progress(|show| {
         let mut done =
             engine::rollback_diagnosed(&context.db, &migration, &options, show, &mut cleared);
@@ -102,7 +103,7 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
     let report = report.map_err(explain)?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     left::list(context, &report.migration).map_err(explain)?;
-    let text = || script::rolled_back(&report, &cleared, context);
+    let text = || script::rolled_back(&report, &cleared, last_run.as_ref(), context);
     let stop = report.reason.clone().filter(|_| cleared.is_prepared).map(engine::Stop::Stage);
     let about = RolledBack { report: &report, down: &cleared.down };
     context.tell(&ending, &about, text).inspect(|_| context.note_stop(stop.as_ref()))

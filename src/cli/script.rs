@@ -16,6 +16,7 @@ use crate::api::engine::{RollbackReport, RunReport, ScriptReport, StatementRepor
 use crate::db::quote::shown;
 use crate::job::pace::usage::Usage;
 use crate::job::report::Cleared;
+use crate::job::request::Request;
 use crate::migration::Migration;
 use crate::migration::script::Script;
 use crate::migration::script::directive::REPEAT;
@@ -366,7 +367,12 @@ pub(super) fn verified(report: &VerifyReport) -> String {
 }
 
 /// What `rollback` has done.
-pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &Context) -> String {
+pub(super) fn rolled_back(
+    report: &RollbackReport,
+    cleared: &Cleared,
+    last_run: Option<&Request>,
+    context: &Context,
+) -> String {
     let restored = || ("rows", format!("{} restored", units::count(report.rows_cleared)));
     let mut lines = vec![cleared.way.map_or_else(restored, |way| ("undone", way.to_owned()))];
     let conn = crate::db::open(&context.db, crate::db::Access::Read);
@@ -399,7 +405,7 @@ pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &
             ));
         }
         lines.extend(output::next(
-            run_again(context, &report.migration, was_reversible),
+            run_again(context, (&report.migration, last_run), was_reversible),
             "runs it again; you may edit the file first",
         ));
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
@@ -428,8 +434,12 @@ pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &
 }
 
 /// The command that starts the file or the group `id` again, after its rollback.
-fn run_again(context: &Context, id: &str, was_reversible: bool) -> String {
-    let mut command = context.advice().run_again(id);
+fn run_again(
+    context: &Context,
+    (id, last_run): (&str, Option<&Request>),
+    was_reversible: bool,
+) -> String {
+    let mut command = context.advice().run_again(id, last_run);
     if let Some(group) = &context.part.group {
         if !command.names_several() {
             command = command.with_operands(paths(group.members()));
