@@ -22,7 +22,8 @@ fn an_alter_is_written_or_implied() {
                    INSERT INTO x SELECT * FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t";
     let bare =
         ["ALTER TABLE T ADD c DEFAULT 4", "ALTER TABLE t RENAME n TO m", "ALTER TABLE t DROP n"];
-    let inside = [rebuild, "CREATE INDEX i ON t (n)", "ALTER TABLE t ADD c; UPDATE t SET c = n"];
+    let inside =
+        [rebuild, "CREATE INDEX i ON t (n)", "ALTER TABLE t ADD c; UPDATE t SET c = n + 1"];
     let files = bare.into_iter().chain(inside).map(|sql| (alter(sql), sql));
 
     for (file, sql) in files.chain(bare.map(|sql| (sql.to_owned(), sql))) {
