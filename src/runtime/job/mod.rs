@@ -270,8 +270,9 @@ impl<'a> Job<'a> {
 
     /// The error of a run whose budget ends before its first checkpoint.
     fn refuse_budget(&self) -> Result<RunError> {
-        // The temporary files hold the rows that are read, their results, and each pass of a sort.
-        let bytes = (6 * db::used_bytes(self.conn())?).max(4 * self.pace.bytes_written());
+        // The temporary files hold the rows that are read, their results, and each pass of a sort. A result whose keys need
+        // overflow pages can be four times as large as its source, and goes to the WAL, the database and the proof.
+        let bytes = (16 * db::used_bytes(self.conn())?).max(4 * self.pace.bytes_written());
         let problem = format!(
             "a sort or an evaluation that cannot be continued writes more to temporary files than --bytes-written-max \
              allows, so the same command would never finish; the work so far is kept: pass --bytes-written-max {}MiB",

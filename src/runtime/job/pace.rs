@@ -47,6 +47,10 @@ use crate::job::readers::Readers;
 use crate::job::throttle::{Limits, SystemClock, Throttles, Work};
 use crate::migration::MigrationId;
 
+/// What a run may write before its first progress, whatever its budget is. Its lease and its records would otherwise use up a
+/// very small budget each time.
+const SET_UP_BYTES: u64 = 512 << 10;
+
 /// What a job does after a pause.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
@@ -197,7 +201,7 @@ impl<'a> Pace<'a> {
     /// Whether the job has spent its budget on temporary files, which end with it, before any progress. Every later run
     /// would then stop at the same place.
     pub(super) fn has_wasted_budget(&self) -> bool {
-        let is_temporary = |budget: u64| self.meter.temporary_bytes() >= budget / 4;
+        let is_temporary = |budget: u64| self.meter.temporary_bytes() > budget / 4;
         !self.has_progressed && self.budget_bytes.is_some_and(is_temporary)
     }
 
@@ -288,7 +292,8 @@ impl<'a> Pace<'a> {
             self.stop(Stop::Interrupted);
         }
         let written = self.bytes_written();
-        if let Some(budget) = self.budget_bytes.filter(|budget| written >= *budget) {
+        let least = if self.has_progressed { 0 } else { SET_UP_BYTES };
+        if let Some(budget) = self.budget_bytes.filter(|budget| written >= least.max(*budget)) {
             let why = format!(
                 "{} are written, and --bytes-written-max is {}",
                 in_mib(written),
