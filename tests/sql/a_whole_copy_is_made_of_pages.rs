@@ -94,6 +94,15 @@ fn a_file_that_would_miss_rows_through_a_damaged_index_changes_nothing() {
 }
 
 #[test]
+fn an_index_with_as_many_wrong_entries_as_rows_stops_the_file_too() {
+    let sql = format!("{}; DROP TABLE t", FILES[3]);
+    let scene = scene("", ("(k UNIQUE, g, v)", "CREATE INDEX by_g ON t (k)"), &sql);
+    scene.write("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, 'ON t (k)', 'ON t (g)')");
+    scene.fails(&["unchanged"]);
+    assert_eq!(scene.read("SELECT count(*) FROM t NOT INDEXED"), "6364");
+}
+
+#[test]
 fn a_value_keeps_its_type_if_that_of_its_column_was_edited() {
     let scene = scene("", ("(k UNIQUE, g BLOB, v)", ""), FILES[2]);
     scene.write(

@@ -196,7 +196,7 @@ fn load_rows(
         let source = &slices.plan.sources[number];
         if input.part().is_none()
             && loading == Loading::Direct
-            && let Some(rows) = transfer_whole(slices, conn, input, number)?
+            && let Some(rows) = transfer_whole(slices, conn, number)?
         {
             slices.loaded.fetch_add(rows, Relaxed);
             continue;
@@ -221,7 +221,6 @@ fn load_rows(
 fn transfer_whole(
     slices: &SliceRunner<'_>,
     conn: &Connection,
-    input: SliceInput<'_>,
     number: SourceId,
 ) -> Result<Option<u64>, DbError> {
     let (plan, none) = (slices.plan, BTreeSet::new());
@@ -230,12 +229,7 @@ fn transfer_whole(
     if !transfer::is_cheapest(&slices.db, source, unused)? {
         return Ok(None);
     }
-    let indexes = plan.definitions.iter().filter(|one| {
-        one.kind == "index"
-            && one.table == source.table.name
-            && (one.is_unique_index() || input.searches() && may_be_searched(slices, input, one))
-    });
-    transfer::load(conn, source, indexes)
+    transfer::load(conn, &source.table)
 }
 
 /// Some rows of a source, and the columns that are NULL in their place: see [`Flow::cut_columns`].
@@ -293,8 +287,7 @@ fn complete_schema(
         let is_needed = match one.kind.as_str() {
             "view" => uses.contains(&Use::View(name)),
             "trigger" => uses.contains(&Use::Trigger(name)),
-            "index" if db::definition(conn, "index", &name)?.is_some() => false,
-            "index" if one.is_unique_index() => true,
+            "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
             // An index that needs a function or a collation of the application only makes a search faster.
             "index" if searches && may_be_searched(slices, input, one) => {
                 match conn.execute_batch(&one.sql).doing(WHAT) {
